@@ -1,9 +1,9 @@
 """Consensus: one ordered log of opaque entries, which a majority of the members store on disk.
 
 pysyncobj counts votes and commits, inside a wrapper that corrects the library's known faults (docs/consensus.md
-lists the faults). The node uses the layer through :class:`~.driver.RaftDriver`.
+lists the faults, which docstrings cite as "audit R2" and so on). The node uses :class:`~.driver.RaftDriver`.
 
-Each line may import only from the lines above:
+The modules in each item of this list may import only from the items above:
 
 - ``clock`` is the monotonic clock, ``config`` has a member's settings and view, and ``members`` is a configuration of
   the cluster.

@@ -12,9 +12,9 @@ def now() -> float:
 
 
 def next_multiple(moment: float, period: float) -> float:
-    """Return the first multiple of ``period`` that is more than a tenth of a period after ``moment``.
+    """Round ``moment`` up to a multiple of ``period``, skipping a multiple that is within a tenth of a period.
 
-    Idle nodes set timers to such multiples, so that a machine wakes once for all nodes.
+    Idle nodes set their timers to these times, so that the timers of all nodes on a machine fire in one wake-up.
     """
     return (moment / period + 1.1) // 1 * period
 

@@ -36,12 +36,13 @@ class RaftConfig:
     ``reluctant``
         Whether the member leaves leadership to others if possible; see :class:`~.member.handover.Reluctance`.
     ``unlogged``
-        The log index up to which the state machine contains changes that are not in the log.
+        The latest index at which the database received content from outside the log, as in a restore; 0 if never.
     ``seeks``
         Whether the members are discovered while the node runs (:meth:`~.driver.RaftDriver.meet`) instead of named in
         the settings. Such a cluster elects the first leader when all founders are present.
     ``founding_delay``
-        Seconds for which a sole founder with an empty log listens for an existing cluster before founding a new one.
+        Seconds for which a sole founder with an empty log waits to be contacted by an existing cluster, in case it
+        has lost its disk, before founding a new cluster.
     ``linger``
         Seconds by which a leader may delay non-urgent messages in a burst of writes; see
         :class:`~.engine.progress.Pace`.
@@ -99,8 +100,8 @@ class RaftView:
     ``role`` is "leader", "follower", "candidate" or "failed". ``leader`` is an address or None. ``commit_index``,
     ``first_index`` and ``last_index`` are log indexes. ``connected`` are the peers with a live session. ``members``
     is the log's newest configuration, committed or not. ``waiting`` means that the cluster has not admitted this node
-    yet, and ``problem`` says why not. ``election_timeout`` is the current minimum, and ``round_trips`` has the
-    measured seconds to each peer.
+    yet, and ``problem`` says why not. ``election_timeout`` is the lower bound of the current election timeout,
+    and ``round_trips`` has the measured round-trip time to each peer, both in seconds.
 
     Only on a leader: ``match`` maps a peer to the last index known to be on the peer's disk, ``established`` means
     that the no-op of the leader's term is committed, and ``behind`` are the peers that lack entries which the
@@ -126,10 +127,10 @@ class RaftView:
 
     @property
     def awaits_copies(self) -> frozenset[str]:
-        """The voters that block all commits until they have received a snapshot; empty except on a leader.
+        """The voters that must receive a snapshot before the leader can commit again; empty except on a leader.
 
-        These voters lack entries that the leader's log no longer holds, and the other reachable voters are not a
-        majority.
+        These voters need entries that the leader has truncated from its log. Without these voters, the reachable
+        voters are not a majority.
         """
         if self.role != "leader":
             return frozenset()

@@ -21,22 +21,25 @@ class Listener(Protocol):
     """
 
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
-        """Handle a committed entry. Every index from ``applied + 1`` on is delivered, in order.
+        """Handle a committed entry. Entries arrive in order, beginning after the last one applied before the start.
 
         The payload is empty for Raft's internal entries.
         """
 
     def on_commit_announced(self) -> None:
-        """Finish handling commits, after :meth:`on_commit` has run and the followers have been notified.
+        """Wake the threads that have work after :meth:`on_commit`, now that the commit messages have been sent.
 
-        Wake other threads here rather than earlier, since a woken thread takes the GIL from the loop's thread.
+        Waking a thread earlier would delay those messages, since that thread takes the GIL from the loop's thread.
         """
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
         """Handle a peer's application message, whose type starts with "node."."""
 
     def on_view(self, view: RaftView) -> None:
-        """Handle a new view: at startup, and when role, term, leader, connected peers or ``established`` change."""
+        """Handle this member's state at startup, and after each change of role, term, leader or connected peers.
+
+        The driver also calls this when a new leader has committed the first entry of its term (``view.established``).
+        """
 
     def on_events(self) -> None:
         """Do the listener's pending work. The driver calls this after each round of messages and queued calls.
@@ -60,12 +63,14 @@ class Listener(Protocol):
 
 
 class Delivery:
-    """The queues of committed entries and read indexes that wait to be passed to the node.
+    """The queues of committed entries and read indexes that wait to be passed to the node's callbacks.
 
-    The results are queued because a callback may call the Replica, which must first finish its current method.
+    The Raft member (``Replica``) produces these results in the middle of its methods. A callback may call the member
+    again, so the results wait here until the current method has returned.
 
     Entries are delivered in order, each once. If one delivery fails, the later entries in the queue are dropped,
-    since the state would lack the failed entry. Answers to reads are delivered once each, in order of arrival.
+    since they must not be applied without the failed entry. Read indexes are delivered once each, in order of
+    arrival.
 
     Only the loop's thread uses this class. A callback may make further requests during delivery.
     """
@@ -82,9 +87,9 @@ class Delivery:
         self.commits.append((index, term, payload))
 
     def read(self, done: Done) -> Done:
-        """Register a request for a read index, and return the function that answers the request.
+        """Register a request for a read index, and return a function to call with the index, or with None on failure.
 
-        The first answer is queued for the callback ``done``. Later answers are ignored.
+        The first call of that function queues the result for the callback ``done``. Later calls are ignored.
         """
         self._last_read_id += 1
         token = self._last_read_id
@@ -97,7 +102,7 @@ class Delivery:
             self._answers.append((done, index))
 
     def fail_reads(self) -> None:
-        """Answer every pending read with None, because the replica has stopped."""
+        """Fail every pending request for a read index by queueing the answer None, because the member has stopped."""
         for token in list(self._reads):
             self._answer(token, None)
 
@@ -115,7 +120,7 @@ class Delivery:
         return None
 
     def deliver_answers(self) -> None:
-        """Pass the queued answers to the callbacks of the reads."""
+        """Pass each queued read index (or None) to the callback that was registered with :meth:`read`."""
         answers = self._answers
         while answers:
             done, answer = answers.popleft()

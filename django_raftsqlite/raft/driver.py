@@ -37,23 +37,24 @@ logger = logging.getLogger("django_raftsqlite.raft")
 _RESCHEDULE_MARGIN_SECONDS = 0.001
 """The precision of the driver's timers.
 
-A scheduled tick is moved only if the tick is due earlier by more than this. Delayed messages wait at least this long.
+The tick's timer is reset only if that brings the tick forward by more than this margin. The margin is also the
+shortest timer for messages that a leader delays in a burst of writes.
 """
 
 
 class RaftDriver:
     """One running member of a cluster, from :meth:`start` to :meth:`stop`.
 
-    One thread runs one asyncio loop, which owns the Replica, the log and all sessions. Any thread may use ``start``,
-    ``stop``, ``call``, ``leave``, ``loop``, ``term`` and ``distance`` (:attr:`Replica.distance` at the latest tick).
-    Everything else is for code on the loop. Such code must not block: a leader whose loop stalls for an election
-    timeout loses the leadership.
+    One thread runs one asyncio loop, which owns the Raft logic (``Replica``), the log and all connections. Any thread
+    may use ``start``, ``stop``, ``call``, ``leave``, ``loop``, ``term`` and ``distance`` (the estimated network delay
+    of a commit, in seconds, as of the latest tick). Everything else is for code on the loop. Such code must not
+    block: a leader whose loop stalls for an election timeout loses the leadership.
 
-    ``listener`` receives the events. ``facts`` are sent in each handshake; see :class:`~.net.handshake.Identity`.
+    ``listener`` receives the events. ``facts`` describe this node's environment to peers in each handshake.
 
-    If ``applied`` is None, the state machine's file is unreliable, and the member starts halted (:meth:`halt`). The
-    member also starts halted if the file does not match the log (``mismatch`` has the reason); a sole member raises
-    StateMismatch instead.
+    ``applied`` is the last index applied to the database file, or None if the file is unreliable. With None, the
+    member starts halted: it delivers no entries until a snapshot is installed. The member also starts halted if the
+    file does not match the log (``mismatch`` has the reason); a sole member raises StateMismatch instead.
 
     After a fault of the log or of a callback, the role is "failed": the sessions, the port and the log are closed,
     nothing is acknowledged any more, and the loop runs until :meth:`stop`. The same happens to a member that was
@@ -124,11 +125,12 @@ class RaftDriver:
         return self._thread.call(fn, *args)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """Queue ``fn(*args)`` for the loop, without waking the loop if an acknowledgement will soon wake it anyway.
+        """Queue ``fn(*args)`` like :meth:`call`, but save the wake-up if a follower's reply will soon wake the loop.
 
-        This is for work that must wait for an uncommitted entry in any case. While this member leads and has such an
-        entry, the call runs at the next event: at the latest with the acknowledgement that commits the entry, and
-        before the entry is delivered. Otherwise the method is the same as :meth:`call`, whose queue it shares.
+        Use this for work that cannot proceed until the log's pending entry is committed. If this member leads and has
+        an uncommitted entry, ``fn`` runs when the loop next wakes: at the latest when the acknowledgement that
+        commits the entry arrives, and before the entry is delivered. Otherwise this is :meth:`call`, whose queue it
+        shares.
         """
         return self._thread.leave(fn, *args)
 
@@ -144,7 +146,7 @@ class RaftDriver:
 
     @property
     def term(self) -> int:
-        """The newest term that this member has seen, even before ``on_view`` reports the term. Any thread."""
+        """The newest term that this member has seen, even if the listener has not been notified yet. Thread-safe."""
         replica = self._replica
         return 0 if replica is None else replica.term
 
@@ -179,9 +181,10 @@ class RaftDriver:
         return () if self._log is None else self._log.motions
 
     def verdicts(self) -> dict[int, Verdict] | None:
-        """Return the state of each proposed or carried abort, keyed by the index of the affected entry.
+        """Return the state of each abort that is pending or was decided, keyed by the index of the entry to abort.
 
-        Return None if the log is unusable. A motion counts as committed only once it is also on this member's disk.
+        Withdrawn aborts are omitted. A motion counts as committed only once it is also on this member's disk. Return
+        None if the log is unusable.
         """
         log, replica = self._log, self._replica
         if log is None or replica is None or log.fault is not None:
@@ -207,17 +210,17 @@ class RaftDriver:
 
     @property
     def replaced_index(self) -> int:
-        """The log's last index at the time when a snapshot last replaced an unreliable database file; 0 if never.
+        """The log's last index when an unreliable database file was last replaced by a snapshot; 0 if never.
 
-        The discarded file may have applied any entry up to this index.
+        This member may have applied any entry up to that index to the discarded file.
         """
         assert self._log is not None
         return int(self._log.get_meta(REPLACED) or 0)
 
     def awaited_by(self, peer: str) -> None:
-        """Send ``peer`` the current entries and their commit without delay, because a caller there is waiting.
+        """Send ``peer`` the newest entries, and the news of their commit, without delay: a caller there is waiting.
 
-        In a burst of writes the leader would otherwise delay those messages. Only a leader sends anything.
+        In a burst of writes the leader would otherwise delay those messages. Does nothing unless this member leads.
         """
         if peer != self.config.address:
             self._routinely(lambda replica: replica.awaited_by(peer))
@@ -254,7 +257,7 @@ class RaftDriver:
         return self._transport.send(peer, message)
 
     def receiving(self, peer: str) -> float:
-        """Return how many seconds ago ``peer`` last sent bytes that left a message incomplete; infinity if never.
+        """Return the seconds since part of an unfinished message last arrived from ``peer``; infinity if never.
 
         A small value shows that the peer is alive, although a large message is still in transit.
         """
@@ -274,7 +277,7 @@ class RaftDriver:
 
     @property
     def newest_payload(self) -> int:
-        """The index of the newest application entry; 0 if there is none, and a huge number if the log is closed."""
+        """The index of the newest entry that is not internal to Raft; 0 if none, 2**62 if the log is closed."""
         return self._query_log(lambda log: log.newest_payload, 2**62)
 
     def index_beyond(self, size: int) -> int:
@@ -284,8 +287,8 @@ class RaftDriver:
     def entries(self, first: int, last: int, size: int) -> list[tuple[int, int, bytes]]:
         """Return the entries from ``first`` through ``last`` as (index, term, payload), up to about ``size`` bytes.
 
-        The size limit never excludes the first entry. Truncated entries are omitted. Committed entries are the same
-        on all members.
+        The first entry is returned even if it exceeds ``size``. Truncated entries are omitted. Committed entries are
+        the same on all members.
         """
         entries: list[tuple[int, int, bytes]] = []
 
@@ -309,7 +312,7 @@ class RaftDriver:
 
     @property
     def handed_over(self) -> int:
-        """The last index that was passed to ``on_commit``, or that an installed snapshot covers."""
+        """The index of the last entry delivered to the listener, or of an installed snapshot if that is later."""
         return self._applied or 0 if self._replica is None else self._replica.applied
 
     def halt(self) -> None:
@@ -327,11 +330,11 @@ class RaftDriver:
         return self.handed_over + 1 if self._replica is None else self._replica.installation.min_index
 
     def begin_install(self, index: int, term: int, members: bytes) -> bool:
-        """Prepare to install a snapshot that ends at ``index`` and ``term``; return whether to proceed.
+        """Prepare to install a snapshot taken after the entry ``index`` of ``term``; return whether to proceed.
 
         After True, the caller must call :meth:`installed` or :meth:`install_failed`; see :meth:`Installation.begin`.
-        ``members`` is the sender's result of :meth:`members_at`, followed by the result of :meth:`terms_at` if the
-        sender's version has that method. Raises ValueError.
+        ``members`` came with the snapshot: the sender's :meth:`members_at` and :meth:`terms_at`, concatenated. Older
+        releases send only the first part. Raises ValueError if ``members`` is invalid.
         """
         at, _, data = members.partition(b" ")
         unpacker = msgpack.Unpacker()
@@ -350,24 +353,25 @@ class RaftDriver:
         return begun == [True]
 
     def members_at(self, index: int) -> bytes:
-        """Return the encoded configuration at ``index``, for a peer's :meth:`begin_install`; empty if unknown."""
+        """Return the cluster's configuration at ``index``, encoded to be sent with a snapshot; empty if unknown."""
         members = Members.none() if self._log is None else self._log.members_at(index)
         return b"%d " % members.index + members.encode() if members.index else b""
 
     def terms_at(self, index: int) -> bytes:
-        """Return the term and checksum of each term's first entries up to ``index``, encoded to go with a snapshot.
+        """Return the index, term and checksum of each term's first few entries up to ``index``, encoded as bytes.
 
-        The receiver passes the result to :meth:`begin_install`. That member will lack the entries, and needs these
-        records (the milestones) to detect a diverged history.
+        The result is sent with a snapshot, for the receiver's :meth:`begin_install`. The receiver will not have these
+        entries, and uses the records instead to detect that its log has diverged from a peer's.
         """
         known = [] if self._log is None else self._log.milestones.all
         packed: bytes = msgpack.packb([each for each in known if each[0] <= index])
         return packed
 
     def change_members(self, make: Callable[[Members], Members], *, request: bytes) -> int:
-        """Append a membership change as the leader, and return the entry's index; see :meth:`Membership.change`.
+        """Append the configuration that ``make`` derives from the current one, and return the entry's index.
 
-        The change is complete when that index is committed with the current term. Raises ChangeRefused.
+        The change is complete when that index is committed with the current term. ``request`` identifies the
+        operator's request across retries. Raises ChangeRefused, also if this member does not lead.
         """
         if self._replica is None or self._failed is not None or self._stopping:
             raise ChangeRefused("this node does not lead the cluster", passing=True)
@@ -381,9 +385,9 @@ class RaftDriver:
         return index
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
-        """Set the addresses, found by a DNS lookup, that this node contacts while waiting to be admitted.
+        """Set the addresses (``named``, from a DNS lookup) that this node contacts while waiting to be admitted.
 
-        If ``found`` is true, a node that has no cluster founds a new one together with the ``named`` addresses.
+        ``found`` means "found a cluster": if true, a node that has no cluster starts one with those addresses.
         ``search`` describes any problem with the lookup.
         """
         self._with_replica(lambda replica: replica.membership.meet(named, found=found, search=search))
@@ -471,7 +475,7 @@ class RaftDriver:
     def set_stuck(self, index: int) -> None:
         """Record that the state machine cannot apply the entry ``index``; 0 clears the condition.
 
-        A stuck member leaves leadership to other members.
+        A stuck member avoids being the leader.
         """
         self._with_replica(lambda replica: replica.installation.set_stuck(index))
 
@@ -497,7 +501,7 @@ class RaftDriver:
 
     @property
     def yielding(self) -> bool:
-        """Whether this member is a reluctant leader about to hand over, so that new proposals should wait briefly."""
+        """Whether this leader is about to hand over its leadership, so that new proposals should wait briefly."""
         return self._replica is not None and self._failed is None and self._replica.handover.yielding
 
     def fail(self, reason: str) -> None:
@@ -567,7 +571,7 @@ class RaftDriver:
         )
 
     def _differences(self, here: Hello, there: Hello) -> Iterator[Difference]:
-        """Yield the differences between this member and a peer whose hello has been authenticated."""
+        """Yield the differences in log history and environment between this member and an authenticated peer."""
         assert self._log is not None
         peer_marks = there.facts.get(FACT, "")
         newest = committed(peer_marks)
@@ -586,7 +590,7 @@ class RaftDriver:
         yield from self._listener.compare(here, there)
 
     def _follow_contacts(self) -> None:
-        """Update the transport's peers to the nodes that currently belong to the cluster, as far as is known."""
+        """Update the set of peers that the transport dials, and reconnect if the earlier handshakes are outdated."""
         replica, log = self._replica, self._log
         if replica is None or log is None or self._transport is None:
             return
@@ -642,8 +646,8 @@ class RaftDriver:
     def _successor_is_missing(self) -> bool:
         """Whether a leader that is stopping should keep waiting for a successor.
 
-        This is the case while another voter is connected, but no other member is known to lead. Stepping down is not
-        enough: between the old leader's vote and the new leader's election, neither leads.
+        This is the case while another voter is connected, but no other member is known to lead. The wait continues
+        after this member has stepped down, because the successor has yet to win the election.
         """
         view = self.view
         return view.leader in {None, self.config.address} and bool(view.connected & view.members.voters)
@@ -672,10 +676,10 @@ class RaftDriver:
         self._routinely(step)
 
     def _routinely(self, step: Callable[[Replica], object]) -> None:
-        """Run ``step`` on the replica, for work that cannot change the member's role, term or peers.
+        """Call ``step(replica)``, for work that cannot change the member's role, term or peers.
 
-        The replica's ``eventful`` flag is not set, which spares the check for a changed view. If ``step`` raises, the
-        member enters the failed role.
+        Unlike :meth:`_with_replica`, this does not make :meth:`settle` check for such changes, and so is cheaper. If
+        ``step`` raises, the member enters the failed role.
         """
         if self._replica is None or self._failed is not None or self._stopping:
             return
@@ -713,7 +717,7 @@ class RaftDriver:
             self._schedule_tick()
 
     def _schedule_tick(self) -> None:
-        """Schedule the next tick for the replica's next deadline, or in half a heartbeat if truncation is pending."""
+        """Schedule the next tick for the member's next deadline, or in half a heartbeat while truncating the log."""
         if self._timer is not None:
             self._timer.cancel()
         replica = self._replica
@@ -811,7 +815,7 @@ class RaftDriver:
             problem = delivery.deliver_entries()
             if problem is not None:
                 self._fail(problem)
-        # Announce after on_commit: any entry proposed there has already carried the commit index.
+        # Send after on_commit: an entry proposed there carries the commit index, which saves a separate message.
         self._routinely(self._send_what_is_due)
         if self._transport is not None:
             self._transport.flush()

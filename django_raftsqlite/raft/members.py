@@ -96,7 +96,7 @@ class Members:
 
     @cached_property
     def founding(self) -> bool:
-        """Whether this is still the founders' configuration, in which no leader has recorded any member's log id."""
+        """Whether this is still the founders' initial configuration, in which no member's id is recorded yet."""
         return not any(member.id for member in self.all)
 
     def __iter__(self) -> Iterator[Member]:
@@ -114,10 +114,11 @@ class Members:
         return len(self.voters & addresses) > len(self.voters) // 2
 
     def recognises(self, address: str, member_id: bytes) -> bool:
-        """Return whether a peer with this address and log id is a member that still has its original disk.
+        """Return whether the peer at ``address`` is a member and, judging by ``member_id``, has its original disk.
 
-        A non-voter without a recorded id is always accepted. A voter without a recorded id is accepted only while no
-        member has one. Later, such a voter might already have voted with another disk, and so could vote twice.
+        The id must match the recorded one. If none is recorded, a non-voter is accepted, and a voter is accepted only
+        while no member has a recorded id. After that, the voter might have voted with an earlier disk, and could vote
+        twice.
         """
         member = self.by_address.get(address)
         if member is None:
@@ -133,9 +134,10 @@ class Members:
         )
 
     def add(self, address: str, *, learner: bool, member_id: bytes = b"") -> Members:
-        """Return the configuration with ``address`` as a learner or newcomer. Raises ChangeRefused.
+        """Return the configuration with ``address`` added as a permanent learner, or else as a future voter.
 
-        If the address is a non-voting member already, only the role changes.
+        If the address is a non-voting member already, only the role changes. Raises ChangeRefused if the address is a
+        voter or already has the role, or if the cluster is full.
         """
         role = Role.LEARNER if learner else Role.NEWCOMER
         member = self.by_address.get(address)

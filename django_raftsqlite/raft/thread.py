@@ -36,13 +36,13 @@ class Owner(Protocol):
         """Clean up when the thread ends, even if :meth:`on_start` failed."""
 
     def settle(self) -> None:
-        """Finish the work caused by a round of queued calls."""
+        """Finish the work that the calls from other threads have caused, after the queued calls have run."""
 
 
 class _Selector(selectors.DefaultSelector):
-    """A selector that makes threads which read the database yield to the loop, while the loop has work to do.
+    """A selector that gives the loop's thread priority over threads that read the database.
 
-    The priority is given up while the loop waits for events.
+    Readers yield to the loop while it handles events, and run freely while the loop waits in ``select()``.
     """
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -105,7 +105,7 @@ class LoopThread:
             raise
 
     def stop(self, before: Callable[[], Awaitable[None]]) -> None:
-        """Run ``before`` on the loop, then stop the owner and end the thread.
+        """Await ``before()`` on the loop, then call the owner's ``on_stop`` and end the thread.
 
         The method is idempotent, and must not be called from the loop's thread.
         """
@@ -117,7 +117,7 @@ class LoopThread:
     def call(self, fn: Callable[..., object], *args: Any) -> bool:
         """Run ``fn(*args)`` on the loop soon, in the order of the calls. Returns False if there is no loop.
 
-        Any number of calls cost one wake-up of the loop.
+        Calls that are queued before the loop wakes share one wake-up.
         """
         loop = self._loop
         if loop is None or loop.is_closed():
@@ -126,9 +126,9 @@ class LoopThread:
         return self._wake(loop)
 
     def leave(self, fn: Callable[..., object], *args: Any) -> bool:
-        """Queue ``fn(*args)`` for the loop, without waking the loop if an imminent event will wake it anyway.
+        """Queue ``fn(*args)`` like :meth:`call`, but do not wake the loop if an event will soon wake it anyway.
 
-        :meth:`expect` sets whether such an event is imminent. The queue and the result are those of :meth:`call`.
+        The owner declares with :meth:`expect` that such an event is due. Returns False if there is no loop.
         """
         loop = self._loop
         if loop is None or loop.is_closed():
@@ -139,7 +139,7 @@ class LoopThread:
         return self.expects or self._wake(loop)
 
     def run_calls(self) -> None:
-        """Run the queued calls, with ``calling`` set to true meanwhile. Loop thread only."""
+        """Run the calls that other threads have queued. ``calling`` is true while they run. Loop thread only."""
         if not self._inbox:
             return
         self.calling = True

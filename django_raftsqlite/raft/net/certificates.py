@@ -49,9 +49,10 @@ class Certificates:
             self.expires = _expiry(_presented(config, self.server, _ignoring_dates(config)))
 
     def refresh(self, now: float) -> None:
-        """Load the TLS files if the files have changed and are valid together. ``now`` is monotonic time.
+        """Reload the TLS files if they have changed and are valid together. ``now`` is monotonic time.
 
-        The certificate and the key are replaced one after the other, so a mixture of old and new files is expected.
+        Otherwise the old contexts stay in use. That is normal for a moment during a renewal, when the certificate has
+        been replaced but the key has not.
         """
         if self.server is None or now < self._check_at:
             return

@@ -67,7 +67,7 @@ class FrameDecoder:
 
     @property
     def incomplete(self) -> bool:
-        """Whether bytes are left that :meth:`read` has not returned."""
+        """Whether the buffer holds received bytes that :meth:`read` has not yet returned as a message."""
         return len(self._data) > self._at
 
     def read(self) -> dict[str, Any] | None:

@@ -24,9 +24,9 @@ A hello names the oldest and the newest protocol version that the sender support
 common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
 goes into the facts.
 
-The first release expects another value of ``functions``. That release's hello is recognized by the set of facts, and
-the refusal says that the member is too old. The protocol number cannot show the release, because every new cluster
-begins at protocol 1.
+The package's first release cannot connect, because it expects another value of the fact ``functions``. That release
+is recognized by the names of its facts, and is refused as too old. The protocol number cannot identify the release,
+because every new cluster begins at protocol 1.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from .frames import MAX_HELLO
 MAGIC = "django-raftsqlite"
 
 MAX_FACT_LENGTH = 512
-"""The most characters in one fact. Facts are the named texts that describe a node's environment in a handshake."""
+"""The maximum length, in characters, of one value that a handshake reports, such as the SQLite version."""
 
 _FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
 _FIRST_PROTOCOL = 2
@@ -59,10 +59,10 @@ _NEWEST_CONCEIVABLE = 2**31
 
 
 class HandshakeError(Exception):
-    """The other side is not, or not provably, the expected member. The message is for the log.
+    """The handshake failed: the other side is not the expected member, or cannot prove that it is.
 
-    ``answer`` is sent before the connection is closed, so that the other side's operator can read the reason.
-    ``answer`` is None if no reply is due, as for a client that does not speak this protocol.
+    The exception's text is logged. ``answer`` is a refusal to send before closing the connection, so that the other
+    side's operator can read the reason. It is None if no reply is due, as for a client of another protocol.
     """
 
     def __init__(self, text: str, *, reply: bool = False) -> None:
@@ -71,10 +71,10 @@ class HandshakeError(Exception):
 
 
 class OutOfTurn(HandshakeError):
-    """A member has dialled this node, although this node is the one of the pair that should dial.
+    """A member has dialled this node, although of each pair of members only the one with the greater address dials.
 
-    The member does so to check that this node still knows it. The connection is refused, and this node dials back
-    soon.
+    The member does so to prompt this node, which may be waiting to retry or may have forgotten the member. The
+    connection is refused, and this node dials back soon.
     """
 
 
@@ -85,8 +85,8 @@ class Unfit(HandshakeError):
 class NotYetKnown(Unfit):
     """The other side has a valid certificate for the claimed address, but is not among this node's known members.
 
-    ``index`` is the log index of a committed configuration that lacks the other side. The refusal includes the index,
-    unless it is 0, so that a former member can learn of its removal.
+    ``index`` is the log index of a committed configuration that lacks the other side, or 0. A nonzero index is sent
+    with the refusal, so that a former member can learn of its removal.
     """
 
     def __init__(self, text: str, index: int) -> None:
@@ -133,12 +133,15 @@ class Certificate:
 
 
 def dials(source: str, target: str) -> bool:
-    """Return whether ``source`` is the side that dials. Only one side dials, so that two sessions cannot race."""
+    """Return whether ``source`` is the one that connects to ``target``, and not the reverse.
+
+    Only the member with the greater address dials, so that a pair does not open two sessions at once.
+    """
     return source > target
 
 
 class Facts(Mapping[str, str]):
-    """The named texts that describe a node's environment in a handshake, such as the SQLite version.
+    """A mapping that describes a node's environment to peers in a handshake, such as the SQLite version.
 
     ``lasting`` holds the fixed values. ``computed`` holds functions that compute a current value for each handshake.
     """
@@ -171,14 +174,14 @@ class Identity:
     ``cluster``, ``others``, ``member``
         The cluster's id (empty if not known yet), the other known members, and the id of this member's log.
     ``fresh``
-        Whether the log has only the initial entry, and so may have begun under another id than the cluster's. If the
-        ids differ, a fresh node and a node that is not fresh get a session, but only for messages about membership
-        (``same_cluster`` is False). Other nodes of different clusters get no session.
+        Whether this node has neither been admitted to a cluster nor finished founding one, so that its cluster id is
+        provisional. Nodes with different cluster ids get a session only if exactly one of them is fresh, and that
+        session carries only messages about membership.
     ``protocols``
         The oldest and the newest protocol version that this member supports.
     ``facts``, ``compare``
-        The member's environment as text, read at each handshake. ``compare`` receives this member's hello and the
-        other side's authenticated hello, and returns the differences.
+        The member's environment as text, read at each handshake. ``compare`` receives both sides' first messages
+        (:class:`Hello`) once the other side has authenticated, and returns the differences.
     ``excluded_at``
         Returns the index of the current configuration if that is committed and lacks the given address, or else 0.
     ``tls``
@@ -219,7 +222,7 @@ class Identity:
         return (first,) if self.second_secret is None else (first, self.second_secret.encode())
 
     def hello(self, to: str) -> Hello:
-        """Return a new hello with a fresh nonce."""
+        """Return this member's first handshake message for the address ``to``, with a new nonce."""
         return Hello(
             cluster=self.cluster,
             source=self.address,
@@ -251,7 +254,7 @@ class Hello:
     def of_first_release(self) -> bool:
         """Whether the sender runs the first release of this package, which is too old to connect.
 
-        The first two releases report the same version number, so the names of the hello's facts are compared instead.
+        The first two releases report the same version number, so the first is recognized by the keys in ``facts``.
         """
         return self.protocols[1] <= _FIRST_PROTOCOL and self.facts.keys() == _FIRST_FACTS
 
@@ -281,7 +284,7 @@ class Hello:
 
     @classmethod
     def parse(cls, message: dict[str, Any], identity: Identity) -> Hello:
-        """Parse a hello. Raise HandshakeError if the message is malformed or shares no protocol with ``identity``."""
+        """Parse a peer's first message. Raise HandshakeError if it is malformed or no protocol version is shared."""
         if message.get("magic") != MAGIC:
             raise HandshakeError("it does not speak this protocol")
         protocols = _protocols(message.get("protocols"))
@@ -338,7 +341,7 @@ class Handshake:
 
     @property
     def member(self) -> bytes:
-        """The id of the other side's log, which can be trusted once the handshake is done."""
+        """The other side's member id (generated with its log), which can be trusted once the handshake is done."""
         assert self._theirs is not None
         return self._theirs.member
 
@@ -385,9 +388,9 @@ class Handshake:
     def _refusal(self, message: dict[str, Any]) -> HandshakeError:
         """Return the exception to raise when the other side has refused this node.
 
-        A refusal may claim that this node is not a member, which yields NotMember. The claim is believed only if the
-        cluster has no secret and the certificate names the dialled host. With a secret, the sender has not
-        authenticated yet.
+        The exception is NotMember if the refusal credibly says that this node is not a member. That requires a
+        cluster that authenticates by certificates only, and a certificate that names the dialled host. In a cluster
+        with a secret, a refusal arrives before its sender has proved the secret, and so is not believed.
         """
         text, index = f"it refused this node: {message['refused'][:_REFUSAL]!r}", message.get("not_member")
         proven = self._dial is not None and not self._identity.secret and self._certifies(self._dial)
@@ -453,8 +456,8 @@ class Handshake:
 
         An unknown node with a valid certificate may be joining, may have been removed, or may be a member that this
         node's log does not list yet. Only the refused node can tell which. So the refusal names the index of this
-        node's committed configuration, which the refused node compares with its own log. A node with a new log gets
-        no index, and waits for `raft add`.
+        node's committed configuration, which the refused node compares with its own log. A node with a new log cannot
+        have been removed, so it gets no index, and waits until an operator runs `raft add`.
         """
         identity = self._identity
         if not self._certifies(hello.source):

@@ -12,7 +12,7 @@ from ..storage.log import RaftLog
 from .handshake import MAX_FACT_LENGTH
 
 FACT: Final = "history"
-"""The name under which a handshake carries the summary of a member's log, as :func:`marks` returns it."""
+"""The key under which a handshake message carries the summary of the sender's log (see :func:`marks`)."""
 
 _NEWEST = 8
 _TERMS = 3
@@ -20,10 +20,11 @@ _MARK = re.compile(r"(\d{1,18})\.(\d{1,18}):([0-9a-f]{8})")
 
 
 def marks(log: RaftLog) -> str:
-    """Return a summary of the log: the commit index, and the terms and checksums of a sample of entries.
+    """Return a summary of the log for a handshake, by which the peer can detect that the two logs have diverged.
 
-    An example is ``"16 16.2:0a1b2c3d 17.2:... 15.2:..."``. The sample has the newest entries, the first entries of
-    the latest terms, and older entries at growing distances, up to the size that a hello can carry.
+    The summary is the commit index, followed by ``index.term:checksum`` for a sample of entries, as in
+    ``"16 16.2:0a1b2c3d 17.2:..."``. The sample has the newest entries, the first entries of the latest terms, and
+    older entries at growing distances, up to MAX_FACT_LENGTH characters.
     """
     if log.fault is not None:
         return ""
@@ -45,7 +46,7 @@ def marks(log: RaftLog) -> str:
 
 
 def committed(peer_marks: str) -> tuple[int, int]:
-    """Return the commit index and that entry's term from the log summary in a peer's handshake; 0 where missing."""
+    """Return a peer's commit index and that entry's term, from its log summary (:func:`marks`); 0 where unknown."""
     number, _, rest = peer_marks.partition(" ")
     match = _MARK.match(rest)
     if not number.isdecimal() or match is None or match[1] != number:
@@ -54,19 +55,19 @@ def committed(peer_marks: str) -> tuple[int, int]:
 
 
 def log_end(peer_marks: str) -> tuple[int, int]:
-    """Return the term and index of the last entry in the log summary of a peer's handshake, or else zeros."""
+    """Return (term, index) of a peer's last entry, from the summary of its log (:func:`marks`); (0, 0) if unknown."""
     return max(((int(term), int(index)) for index, term, _ in _MARK.findall(peer_marks)), default=(0, 0))
 
 
 def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:
-    """Return where ``log`` diverges from the log that a peer has summarized in its handshake (``peer_marks``).
+    """Return where ``log`` diverges from a peer's log, judging by the peer's summary (:func:`marks`), or None.
 
-    The result is the last index known to be the same in both logs, and the first index known to differ.
+    The result is the last index known to be the same in both logs, and the first index known to differ. Raft rules
+    out each of the following within one history, so each proves a divergence:
 
-    Committed entries never change, terms never decrease, and a term has one leader, which writes one entry per index.
-    So two logs have diverged if an entry that both have committed differs, if entries of the same term differ, or if
-    the log with the lower commit index has committed in a later term. Return None if the marks and this log show no
-    difference.
+    - The logs differ at an index that both have committed.
+    - The logs have different entries with the same index and term.
+    - The log with the lower commit index has the later term at its commit index.
     """
     if log.fault is not None:
         return None

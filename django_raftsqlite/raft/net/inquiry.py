@@ -21,9 +21,9 @@ _TIMEOUT_SECONDS = 3.0
 
 
 def who_answers(config: RaftConfig, addresses: Collection[str]) -> dict[str, int | None]:
-    """Return the running members among ``addresses``, each with the reported commit index or None.
+    """Contact ``addresses``, and map each member that answers to its commit index (None if not reported).
 
-    Only hellos are exchanged. No session begins, and neither side authenticates or changes any state.
+    Only the handshake's first messages are exchanged, so neither side authenticates or changes any state.
     """
     with ThreadPoolExecutor(max_workers=8, thread_name_prefix="raftsqlite inquiry") as pool:
         answers = zip(addresses, pool.map(lambda address: _query(config, address), addresses), strict=True)

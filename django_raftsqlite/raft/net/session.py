@@ -32,7 +32,7 @@ _LINGER_SECONDS = 2.0
 
 
 def handshake_timeout(election_timeout: float) -> float:
-    """Return the time limit of a handshake, which grows with an election timeout above one second."""
+    """Return the seconds that a handshake may take, scaled up if the election timeout exceeds one second."""
     return HANDSHAKE_SECONDS * max(1.0, election_timeout)
 
 
@@ -50,11 +50,11 @@ class Hub(Protocol):
 
     @property
     def tls_server(self) -> ssl.SSLContext | None:
-        """The context for a connection that was accepted."""
+        """The TLS context for accepted connections; None without TLS."""
 
     @property
     def tls_client(self) -> ssl.SSLContext | None:
-        """The context for a connection that was dialled."""
+        """The TLS context for outgoing connections; None without TLS."""
 
     def admit(self, session: Session) -> str | None:
         """Register a new connection, and return the reason to refuse the connection, or None."""
@@ -69,10 +69,10 @@ class Hub(Protocol):
         """
 
     def dial_soon(self, peer: str) -> None:
-        """Dial ``peer`` soon. The peer has called this node, and so is probably running again."""
+        """Dial ``peer`` soon. The peer has just tried to connect to this node, and so is probably running again."""
 
     def ended(self, session: Session) -> None:
-        """Handle the end of an opened session, which sends and receives no further messages."""
+        """Handle the end of a session that had completed its handshake. No further messages are sent or received."""
 
     def deliver(self, session: Session, message: dict[str, Any]) -> None:
         """Handle one message from the peer. Raises PeerFault."""
@@ -81,18 +81,19 @@ class Hub(Protocol):
         """Finish handling the messages from one read of the socket, and send the buffered replies."""
 
     def released(self, session: Session) -> None:
-        """Forget a connection whose socket is closed or closing, whether or not the session was opened."""
+        """Forget a connection whose socket is closed or closing, whether or not its handshake was completed."""
 
 
 class Session(asyncio.Protocol):
     """One connection to another node. ``dial`` is the dialled member, or None for an accepted connection.
 
-    Invariants: no message is delivered before ``peer`` is set, or after :meth:`close`. Each connection logs exactly
-    one line when ending, except for a dialled connection that failed. In that case ``failure`` holds the reason,
-    which the dialler logs if new, and ``refused`` says whether one side rejected the other.
+    ``peer`` is set when the handshake succeeds. No message is delivered before then, or after :meth:`close`. The
+    handshake may take ``timeout`` seconds, and ``timed_out`` says whether it took longer.
 
-    ``timeout`` is the seconds that the handshake may take, and ``timed_out`` says whether the handshake took longer.
-    ``excluded_at`` is the index of :class:`~.handshake.NotMember` if the dialled member answered so, or else 0.
+    Each connection logs exactly one line when it ends, except an outgoing connection whose handshake failed. That
+    one stores the reason in ``failure``, so that the transport can avoid logging it at every retry. ``refused`` says
+    whether one side rejected the other. If the dialled member answered that this node is not a member,
+    ``excluded_at`` is the index of the configuration that shows so; otherwise it is 0.
 
     A session belongs to the loop thread.
     """
@@ -122,7 +123,7 @@ class Session(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the new TCP connection with the hub, and start TLS or the handshake."""
+        """Register the new TCP connection with the owning transport, and start TLS or the handshake."""
         self._transport = cast("asyncio.Transport", transport)
         self.remote = self._dial or _format(transport.get_extra_info("peername"))
         sock = transport.get_extra_info("socket")
@@ -187,7 +188,7 @@ class Session(asyncio.Protocol):
 
     @property
     def used(self) -> bool:
-        """Whether this session has already had a connection, and so cannot take another."""
+        """Whether a socket has been attached to this object, which then cannot be reused for another attempt."""
         return self._transport is not None
 
     @property
@@ -204,7 +205,7 @@ class Session(asyncio.Protocol):
         answer: dict[str, Any] | None = None,
         error: BaseException | None = None,
     ) -> None:
-        """End the session and report the reason, once. All unsent data is dropped, except ``answer``."""
+        """End the session, if still open, and log the reason. Drop buffered messages, but send ``answer`` if any."""
         if self._closed:
             return
         self._closed = True
@@ -322,7 +323,7 @@ class Session(asyncio.Protocol):
 
     @property
     def member(self) -> bytes:
-        """The id of the peer's log."""
+        """The peer's member id, which was generated with the peer's log."""
         assert self._handshake is not None
         return self._handshake.member
 
@@ -337,7 +338,7 @@ class Session(asyncio.Protocol):
         return () if self._handshake is None else self._handshake.warnings
 
     def _claim(self, handshake: Handshake) -> str:
-        """Return a log prefix with the address that an accepted connection claims, or "" if this node dialled."""
+        """Return a prefix for log messages with the address that the other side claims; "" if this node dialled."""
         return "" if self._dial or handshake.claimed is None else f"as {handshake.claimed!r:.80}: "
 
     def _too_slow(self) -> None:

@@ -30,17 +30,20 @@ MAX_STRANGERS = 32
 
 _FIRST_DELAY_SECONDS, _MAX_DELAY_SECONDS = 0.05, 1.0
 _DIAL_BACK_SECONDS = 1.0
-"""The time without a session after which this node dials a peer that would normally dial this node.
+"""How long this node waits for a peer to dial, as that peer normally does, before dialling the peer itself.
 
-The peer may have lost its disk, and with it this node's address. Such a peer listens for a while before founding a
-new cluster. This time plus ``_MAX_DELAY_SECONDS`` must be shorter than that wait.
+The peer may have lost its disk, and with it this node's address. Such a peer founds a new cluster unless it is
+contacted within ``founding_delay``. So this time plus ``_MAX_DELAY_SECONDS`` must be shorter than that delay.
 """
 _OVERDUE_SECONDS = 10.0
-"""How long this node waits for a peer that should dial, before reporting failures to reach that peer."""
+"""How long a peer that should dial this node may stay away before this node logs its own failures to connect.
+
+The reason for refusing a peer is also forgotten this long after the peer's last attempt.
+"""
 _FIRST_SHARE = 0.2
 """The fraction of the handshake timeout that the first attempt to dial a peer may take.
 
-The first attempt is short because, after lost packets, a new attempt succeeds sooner than waiting.
+The first attempt is short because, if packets were lost, a new connection is faster than TCP's retransmission.
 """
 _GRACE_SECONDS = 0.3
 _BACKLOG = 100
@@ -49,8 +52,8 @@ _BACKLOG = 100
 class Receiver(Protocol):
     """The callbacks of a transport, which :class:`~..driver.RaftDriver` implements.
 
-    The callbacks run on the loop thread, and never from within ``send``. Two sessions of a peer never interleave: no
-    event of an old session follows the announcement of the next session (audit T1).
+    The callbacks run on the loop thread, and never from within ``send``. When a peer reconnects, all events of the
+    old session come before :meth:`on_connected` for the new one (audit T1).
     """
 
     def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
@@ -63,7 +66,7 @@ class Receiver(Protocol):
         """Handle the end of the session with ``peer``."""
 
     def on_refused(self, peer: str, why: str | None) -> None:
-        """Record why no session with ``peer`` is possible. None withdraws the reason."""
+        """Record why a session with ``peer`` was refused, or clear the recorded reason if ``why`` is None."""
 
     def on_not_member(self, peer: str, index: int) -> None:
         """Handle a peer's refusal of a session because the committed configuration at ``index`` lacks this node."""
@@ -73,14 +76,13 @@ class Receiver(Protocol):
 
 
 class Transport:
-    """Keeps at most one session with each peer. Of two members, the one with the greater address dials.
+    """The connections of one member, with at most one session per peer. Implements :class:`~.session.Hub`.
 
-    The other member dials once at startup. That connection is refused, but ends the dialler's pause between attempts.
+    Of two members, the one with the greater address dials, and retries with growing delays. The other member dials
+    once at startup: that connection is refused, but prompts the first member to retry at once. A node that has no
+    cluster yet dials every peer. :meth:`follow` changes the set of peers.
 
-    :meth:`follow` changes the set of peers. A node that has no cluster yet dials all contact addresses.
-
-    Messages are delivered at most once, and are lost when the session ends. The class implements
-    :class:`~.session.Hub`.
+    Messages are delivered at most once, and those in transit are lost when the session ends.
     """
 
     def __init__(
@@ -104,20 +106,20 @@ class Transport:
         self._closing = False
         self._listening = False
         self._logged: set[tuple[str, str]] = set()
-        self._unfit: dict[str, tuple[str, float]] = {}  # refused members: the reason, and the last attempt's time
+        self._unfit: dict[str, tuple[str, float]] = {}  # peer -> (why refused, time of the last attempt)
         self._interval = max(0.1, config.election_timeout)
         self._handshake_timeout = handshake_timeout(config.election_timeout)
-        self._dial_timeouts: dict[str, float] = {}  # of the members whose last handshake timed out
+        self._dial_timeouts: dict[str, float] = {}  # longer timeouts for peers whose last handshake timed out
         self._silence = max(1.0, 6 * config.election_timeout)
 
     @property
     def tls_server(self) -> ssl.SSLContext | None:
-        """The context for connections that this node accepts from now on."""
+        """The TLS context for connections that this node accepts from now on; None without TLS."""
         return self.certificates.server
 
     @property
     def tls_client(self) -> ssl.SSLContext | None:
-        """The context for connections that this node opens from now on."""
+        """The TLS context for connections that this node opens from now on; None without TLS."""
         return self.certificates.client
 
     @property
@@ -210,14 +212,15 @@ class Transport:
         return True
 
     def receiving(self, peer: str) -> float:
-        """Return the seconds since bytes of an incomplete message last came from a peer, or infinity if none did."""
+        """Return the seconds since part of an unfinished message last arrived from ``peer``; infinity if never."""
         session = self._open.get(peer)
         return inf if session is None else asyncio.get_running_loop().time() - session.heard_part
 
     def cork(self) -> None:
         """Buffer outgoing messages until :meth:`uncork`, so that each peer's messages leave in one write.
 
-        Each write releases the interpreter lock, and the peer handles messages that arrive together in one pass.
+        Fewer writes are faster: each write releases the GIL, and the peer handles messages that arrive together in
+        one pass.
         """
         self.corked = True
 
@@ -239,7 +242,8 @@ class Transport:
     def admit(self, session: Session) -> str | None:
         """Register a new connection, and return the reason to refuse the connection, or None.
 
-        At MAX_STRANGERS unauthenticated connections the oldest is closed, so that a flood cannot lock members out.
+        If MAX_STRANGERS connections are still unauthenticated, the oldest of them is closed, so that a flood of
+        connections cannot lock members out.
         """
         strangers = [other for other in self._all if other.peer is None]
         self._all[session] = None
@@ -248,7 +252,7 @@ class Transport:
         return "this node stops" if self._closing else None
 
     def opened(self, session: Session) -> None:
-        """Announce a peer's new session, after closing the peer's old session (audit T1)."""
+        """Register an authenticated session and notify the receiver, after closing the peer's old one (audit T1)."""
         peer = session.peer
         assert peer is not None
         old = self._open.get(peer)
@@ -280,7 +284,7 @@ class Transport:
             self._called[peer].set()
 
     def ended(self, session: Session) -> None:
-        """Announce the end of a peer's session."""
+        """Unregister a session that has ended, and notify the receiver that the peer is disconnected."""
         peer = session.peer
         if peer is not None and self._open.get(peer) is session:
             del self._open[peer]
@@ -293,7 +297,7 @@ class Transport:
         self._receiver.on_message(session.peer, message)
 
     def settle(self) -> None:
-        """Let the receiver finish the delivered messages, and then write the buffered replies."""
+        """Let the receiver finish handling the messages from one socket read, then write the buffered replies."""
         self._receiver.settle()
         self.uncork()
 
@@ -340,8 +344,8 @@ class Transport:
     async def _pause(self, peer: str, seconds: float) -> None:
         """Wait ``seconds`` before dialling ``peer`` again, or less if the peer connects to this node meanwhile.
 
-        A short wait always remains, because that connection is not authenticated and must not cause a flood of
-        attempts.
+        There is always a short minimum wait, so that unauthenticated connections in the peer's name cannot make this
+        node dial in a tight loop.
         """
         least, called = _FIRST_DELAY_SECONDS / 2, self._called[peer]
         await asyncio.sleep(least)
@@ -351,9 +355,10 @@ class Transport:
         called.clear()
 
     async def _connect(self, peer: str, *, report: bool) -> tuple[int, str | None]:
-        """Dial once and wait for the session to end. Return a log level, and why no session began (None if one did).
+        """Dial ``peer`` once, and return when the attempt has failed or the resulting session has ended.
 
-        After a handshake has timed out, the next attempt gets twice the time, up to the handshake timeout.
+        Return a log level and the reason for the failure, which is None if a session began. With ``report``, pass any
+        refusal to the receiver. After a handshake has timed out, the next attempt gets twice the time, up to a limit.
         """
         timeout = self._dial_timeouts.pop(peer, _FIRST_SHARE * self._handshake_timeout)
         session = Session(self, timeout, dial=peer)
@@ -374,9 +379,10 @@ class Transport:
         return logging.WARNING, session.failure
 
     async def _open_connection(self, session: Session, peer: str, timeout: float) -> None:
-        """Connect to the first IP address of a peer that answers in ``timeout``. Raises OSError or TimeoutError.
+        """Connect ``session`` to ``peer``, trying each of the peer's IP addresses for ``timeout`` seconds.
 
-        Name resolution has a separate, longer timeout: a resolver waits five seconds before trying the second server.
+        Name resolution has a separate, longer timeout, because a resolver waits five seconds before trying its second
+        DNS server. Raises OSError or TimeoutError.
         """
         host, port = split_address(peer)
         async with asyncio.timeout(self._handshake_timeout):

@@ -22,12 +22,12 @@ class SyncFailed(OSError):
 
 
 class FlatFile:
-    """A fixed-size file that is filled with records from the start, and then reused in a new round.
+    """A fixed-size file to which records are appended, and which :meth:`rewind` makes reusable from the beginning.
 
-    Each record carries the random ``salt`` of the current round, so that leftovers of earlier rounds are ignored.
-    Within a round no byte is written twice. Like SQLite, this class assumes that a power failure harms only the bytes
-    that were being written (https://sqlite.org/psow.html). The file is a bare descriptor without a buffer or a lock,
-    so a forked child can do no harm. Only one thread uses an instance. Methods raise OSError.
+    Each record carries a random tag, ``salt``, which changes at every rewind so that older records are ignored.
+    Between two rewinds no byte is written twice. Like SQLite, this class assumes that a power failure harms only the
+    bytes that were being written (https://sqlite.org/psow.html). The file is unbuffered and unlocked, so a forked
+    child that inherits the descriptor can do no harm. Only one thread uses an instance. Methods raise OSError.
     """
 
     def __init__(self, path: Path, mode: int) -> None:
@@ -44,7 +44,7 @@ class FlatFile:
             raise
 
     def rewind(self) -> None:
-        """Start writing at the beginning of the file again, with a new salt (the random tag of all valid records).
+        """Invalidate all records by choosing a new random tag (``salt``), and append at the file's beginning again.
 
         Before the next :meth:`append`, the caller must store the new salt and the old records durably elsewhere.
         """

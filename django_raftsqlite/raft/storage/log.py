@@ -39,28 +39,32 @@ CONFIGURATION = b"\x10"
 FLAT_SINCE = 3
 """The first protocol version at which the log may keep its newest entries in a flat file beside the SQLite file.
 
-Older releases would ignore that file and lose the entries. From this version on, no member can downgrade to such a
-release.
+Older releases would ignore that file and lose the entries. Once the cluster uses this version, no member can be
+downgraded to such a release.
 """
 
 HEADROOM = 512 * 1024
-"""The spare bytes kept at the end of the log's -wal, so that the log stays writable if the state machine briefly
-fills the disk.
+"""The bytes that are preallocated at the end of the log's -wal file.
+
+They keep the log writable if the application's database briefly fills the disk.
 """
 
 _CHECKPOINT_FRAMES = 1000  # SQLite's own default
 
 _APPLICATION_ID = 0x52665371
 _APPLICATION_ID_MOTIONS = 0x52665372
-"""The application id of a log that has held a motion.
+"""The SQLite ``application_id`` of a log file that has ever held a motion.
 
 Older releases would mistake a motion for an empty entry; this id makes them refuse the log.
 """
 _FORMAT = 2
 _FORMAT_FLAT = 3
-"""The format number of a log whose newest entries may be in the flat file. The tables are those of format 2."""
+"""The ``user_version`` of a log whose newest entries may be outside SQLite, in the append-only "-flat" file.
+
+The tables are the same as in format 2.
+"""
 _SALT = "flat_salt"
-"""The metadata key for the salt, a random tag that marks the flat file's current records."""
+"""The metadata key for the random tag that distinguishes valid records in the "-flat" file from outdated ones."""
 _BLOCK_ENTRIES = 64
 _BLOCK_BYTES = 1024 * 1024
 _TRUNCATE_ENTRIES = 512
@@ -74,9 +78,9 @@ _ROW_BYTES = 16  # The size of an entry's row without the command.
 _COMMITTED = "committed"
 """The metadata key for the highest index known to be committed, which is stored for the next start."""
 _MILESTONES = "milestones"
-"""The metadata key for the milestones: the index, term and checksum of each term's first entries."""
+"""The metadata key for the index, term and checksum of each term's first few entries, which outlive truncation."""
 _ARRIVING = "arriving_milestones"
-"""The metadata key for the milestones (each term's first entries) that came with a snapshot being installed."""
+"""The metadata key for the checksums of each term's first entries, as received with a snapshot not yet installed."""
 _NOTHING: bytes = msgpack.packb([])
 _ADDRESSES = "addresses"
 """The metadata key for the addresses that an operator assigned to members, keyed by member id."""
@@ -145,10 +149,10 @@ class RaftLog(Journal):  # type: ignore[misc]
     (``synchronous=FULL``); no write may be acknowledged before then. ``path`` is created with ``mode`` regardless of
     the umask, and locked against other processes while open. Without ``durable`` nothing is fsynced.
 
-    After :meth:`use_flat_file`, a sync that covers only appended entries writes one record to the flat file instead.
-    Any other sync is a SQLite commit, which atomically stores the flat file's entries and invalidates the records. So
-    term, vote, members and conflicts never depend on two files. Opening and closing the log also move the flat file's
-    entries into SQLite.
+    After :meth:`use_flat_file`, a sync that covers only appended entries writes them to a small flat file beside the
+    SQLite file, which is cheaper. Any other sync is a SQLite commit, which atomically takes over the flat file's
+    entries and invalidates that file's content. So a change of term, vote or members, or a truncation, never depends
+    on two files. Opening and closing the log also move the flat file's entries into SQLite.
 
     Invariants: indexes are contiguous from ``first_index`` to ``last_index``. The entry ``first_index`` is already
     part of the state machine's state, or is the very first entry; only that entry's term is used. An entry at or
@@ -276,10 +280,10 @@ class RaftLog(Journal):  # type: ignore[misc]
             self.motions = [decode_motion(index, self.entry(index)[0]) for (index,) in rows]
 
     def _take_in_flat_file(self) -> None:
-        """Copy the newest entries from the flat file, where the last process appended them, into SQLite.
+        """Copy into SQLite the entries that the previous process appended only to the "-flat" file beside the log.
 
-        The entries cannot simply stay in the flat file. If an fsync of that file failed, the page cache may show
-        entries that the disk lacks, and only writing them again makes them durable.
+        The entries cannot simply stay in that file. If an fsync of the file failed, the page cache may show entries
+        that the disk lacks, and only writing them again makes them durable.
         """
         ((salt,),) = self._execute("SELECT value FROM meta WHERE key = ?", (_SALT,))
         try:
@@ -295,11 +299,10 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute(f"PRAGMA user_version={_FORMAT}")
 
     def use_flat_file(self) -> None:
-        """Write new entries to a small flat file first, which is cheaper to sync than a SQLite commit.
+        """Until the log is closed, append new entries to a small flat file first, and move them into SQLite later.
 
-        This lasts until the log is closed.
-
-        Raises OSError if the flat file cannot be created; the log then works as before.
+        Syncing that file is cheaper than a SQLite commit. Raises OSError if the file cannot be created; the log then
+        works as before.
         """
         if self._flat is None:
             self._begin()
@@ -315,7 +318,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def members(self) -> Members:
-        """The configuration that is in force: the newest one."""
+        """The cluster's current configuration, which is the newest one in the log, committed or not."""
         return self._configurations[-1] if self._configurations else Members.none()
 
     def members_at(self, index: int) -> Members:
@@ -330,7 +333,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         return [self.members_at(index), *(members for members in self._configurations if members.index > index)]
 
     def found(self, members: Members) -> None:
-        """Store the founding configuration, which no entry contains. The change is durable after the next sync."""
+        """Store the founders' configuration, which has no log entry. The change is durable after the next sync."""
         self._put_members(members)
 
     def forget_members(self) -> None:
@@ -376,9 +379,10 @@ class RaftLog(Journal):  # type: ignore[misc]
     # Entries
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Store an entry. A duplicate is ignored; a conflicting entry replaces the old one and drops all later ones.
+        """Store an entry, or do nothing if the log already has it.
 
-        Only a real conflict truncates (Raft paper section 5.3; audit R2), and never at or below the commit index.
+        If the log has an entry of another term at ``idx``, that entry and all later ones are dropped first (Raft
+        paper section 5.3; audit R2). Raises LogFault instead of dropping a committed entry.
         """
         self._check()
         if self._flat is None or idx <= self.last_index or len(command) > flatfile.SIZE // 4:
@@ -504,10 +508,11 @@ class RaftLog(Journal):  # type: ignore[misc]
         return {index: (term, checksum) for index, term, checksum in rows}
 
     def expect_milestones(self, data: bytes, last: int) -> bool:
-        """Store the milestones that came with a snapshot ending at index ``last``, for :meth:`restart` to adopt.
+        """Check and store the milestones that came with a snapshot ending at ``last``; return whether they conflict.
 
-        Milestones are the index, term and checksum of each term's first entries. Return True, and store nothing, if
-        the milestones contradict this log's committed entries. Raises ValueError if ``data`` is invalid.
+        Milestones are the index, term and checksum of each term's first entries. If they contradict this log's
+        committed entries, nothing is stored. Otherwise :meth:`restart` adopts them when the snapshot replaces the
+        log. Raises ValueError if ``data`` is invalid.
         """
         arriving = Milestones.read(data or _NOTHING, last)
         theirs = {index: (term, checksum) for index, term, checksum in arriving.all}
@@ -523,7 +528,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         return packed
 
     def batch(self, start: int, max_bytes: int, max_entries: int) -> list[Entry]:
-        """Return the entries from ``start`` on, within the limits. ``max_bytes`` never excludes the first entry."""
+        """Return up to ``max_entries`` entries from ``start`` on. Only the first entry may exceed ``max_bytes``."""
         if start < self._tail_first:
             return self._read(start, max_entries, max_bytes)
         result: list[Entry] = []
@@ -597,10 +602,11 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._tail_first = gone + 1
 
     def restart(self, index: int, term: int, members: Members) -> None:
-        """Replace the whole log by a snapshot's ``index``, ``term`` and ``members``, dropping later entries too.
+        """Discard all entries, and begin the log anew at a snapshot's ``index``, ``term`` and ``members``.
 
-        This is correct only if the log lacks the entry ``index`` of ``term``: any later entries then belong to
-        another history (Raft paper figure 13). The change is durable after the next :meth:`sync`.
+        Entries after ``index`` are discarded too. So call this only if the log has no entry ``index`` of ``term``, in
+        which case those entries are invalid (Raft paper figure 13). The change is durable after the next
+        :meth:`sync`.
         """
         self._write("DELETE FROM entry", ())
         command = b"\x01"
@@ -635,14 +641,14 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     @property
     def newest_payload(self) -> int:
-        """The index of the newest application entry; 0 if there is none."""
+        """The index of the newest entry that is not internal to Raft; 0 if there is none."""
         rows = self._query("SELECT idx FROM entry WHERE substr(command, 1, 1) = x'00' ORDER BY idx DESC LIMIT 1")
         return int(rows[0][0]) if rows else 0
 
     def index_beyond(self, size: int) -> int:
-        """Return the first index with at least ``size`` bytes of entries before it.
+        """Return the index at which to truncate the start of the log in order to free at least ``size`` bytes.
 
-        The result is lower if the log ends first, or if the scan reaches the limit of _SCAN_ENTRIES.
+        The result frees less if the log is too short, or if more than _SCAN_ENTRIES entries would have to be dropped.
         """
         last = self.first_index
         for index, length in self._query(
@@ -681,9 +687,9 @@ class RaftLog(Journal):  # type: ignore[misc]
     def note_commit(self) -> None:
         """Store the commit index for the next start, durable after the next :meth:`sync`.
 
-        The stored index protects committed entries from being replaced by a leader with a diverged history. The
-        database file cannot do that alone, since it may lack committed entries after a power failure. The stored
-        index is not used to deliver entries after a start (audit R11).
+        After a restart, the stored index keeps a leader with a diverged log from replacing committed entries. The
+        database file's applied index is not enough for that, since a power failure can set it back. The stored index
+        does not decide which entries are applied after a restart (audit R11).
         """
         commit = self.getRaftCommitIndex()
         if commit > self._noted:
@@ -728,9 +734,9 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
     def _close_flat_file(self) -> None:
-        """Move the flat file's entries into SQLite and delete the flat file, if possible.
+        """Move the entries of the "-flat" file beside the log into SQLite, and delete that file.
 
-        Otherwise the next start moves the entries.
+        If a write fails, or if there are unsynced writes, the file stays, and the next start moves its entries.
         """
         flat, self._flat = self._flat, None
         if flat is None:
@@ -768,7 +774,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             raise self._fail(f"the Raft log {self.path} cannot be read: {error}") from error
 
     def _begin(self) -> None:
-        """Open a SQLite transaction, so that the next sync commits instead of appending to the flat file."""
+        """Open a SQLite transaction, and make the next sync commit it instead of appending to the "-flat" file."""
         if not self._must_commit:
             self._store()
             self._open_transaction()
@@ -779,7 +785,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             self._run("BEGIN IMMEDIATE")
 
     def _store(self) -> None:
-        """Insert the buffered entries into SQLite. This must precede every other statement."""
+        """Insert the new entries that are buffered in memory into SQLite. Call before any other statement."""
         rows, self._unstored = self._unstored, []
         if rows:
             self._open_transaction()

@@ -10,10 +10,11 @@ import msgpack
 
 
 class Milestones:
-    """The index, term and checksum of each term's first entries, kept after the log has dropped the entries.
+    """The index, term and checksum of the first few entries of each term, kept even after the log is truncated.
 
-    Milestones let two logs be compared even if both were truncated past the point of divergence, because a term has
-    one leader and begins at one index. ``all`` lists (index, term, checksum) in order, for the newest terms.
+    These records can show that two logs have diverged even if both have dropped the differing entries: within one
+    history, every log begins a term with the same entries. ``all`` lists (index, term, checksum) in log order, for
+    the newest terms.
     """
 
     OF_TERM = 3
@@ -41,11 +42,11 @@ class Milestones:
         return True
 
     def drop(self, index: int) -> bool:
-        """Drop the milestones from ``index`` on, and return whether there were any."""
+        """Drop the records of the entries from ``index`` on, and return whether there were any."""
         before, self.all = len(self.all), [each for each in self.all if each[0] < index]
         return len(self.all) < before
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at ``index`` according to the milestones, or None if unknown."""
+        """Return the term of the entry at ``index``, derived from where each term begins; None if unknown."""
         place = bisect_right(self.all, index, key=lambda each: each[0])
         return self.all[place - 1][1] if place else None

@@ -14,7 +14,7 @@ SINCE = 4
 
 
 class Step(IntEnum):
-    """The type byte of a motion. Each PROPOSED motion is followed by a CARRIED or a WITHDRAWN one."""
+    """The kind of a motion, stored as the entry's first byte. A PROPOSED abort is later CARRIED or WITHDRAWN."""
 
     PROPOSED = 0x11
     CARRIED = 0x12
@@ -26,7 +26,7 @@ _PAYLOAD_AT = 9
 
 
 class Motion(NamedTuple):
-    """A log entry at ``index`` that concerns the earlier entry ``subject``.
+    """A log entry, at ``index``, that proposes, carries or withdraws the abort of the entry at index ``subject``.
 
     Only the state machine interprets ``payload``.
     """
@@ -41,8 +41,8 @@ class Verdict(NamedTuple):
     """The state of the cluster's decision whether to abort one log entry, according to the log's motions.
 
     ``held`` means that the decision is pending, so the entry must not be applied yet. ``proposal`` is the index of
-    the undecided motion that proposes the abort, or 0 if no such motion is committed. ``carried`` are the committed
-    motions that have carried an abort of the entry.
+    the committed motion that proposed the pending abort, or 0 if there is none or a later motion is uncommitted.
+    ``carried`` are the committed motions that decided in favor of an abort of the entry.
     """
 
     held: bool
@@ -51,12 +51,12 @@ class Verdict(NamedTuple):
 
 
 def encode_motion(step: Step, subject: int, payload: bytes) -> bytes:
-    """Return the log command for a motion about the entry ``subject``."""
+    """Return the bytes that the log stores for a motion about the entry at index ``subject``."""
     return bytes([step]) + subject.to_bytes(_PAYLOAD_AT - 1, "big") + payload
 
 
 def decode_motion(index: int, command: bytes) -> Motion:
-    """Return the motion in a command whose type byte is one of STEPS."""
+    """Decode the log entry at ``index`` as a motion. The first byte of ``command`` must be one of STEPS."""
     return Motion(index, Step(command[0]), int.from_bytes(command[1:_PAYLOAD_AT], "big"), command[_PAYLOAD_AT:])
 
 
@@ -82,7 +82,7 @@ def verdicts(motions: Iterable[Motion], committed: int) -> dict[int, Verdict]:
 def commit_index_for_follower(motions: Iterable[Motion], committed: int, held: int) -> int:
     """Return the commit index to send to a follower whose log ends at index ``held``.
 
-    The follower must not apply an entry before it has received all motions about aborting that entry. So the result
-    stays below every entry that is the subject of a motion which the follower lacks.
+    If the follower lacks a motion about aborting some entry, the result stays below that entry. Otherwise the
+    follower would apply the entry without knowing of the abort.
     """
     return min([committed, *(motion.subject - 1 for motion in motions if motion.index > held)])
