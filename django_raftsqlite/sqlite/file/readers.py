@@ -80,10 +80,6 @@ class ReaderPool:
             connection.close(True)
         return self._open(generation)
 
-    def fresh(self) -> Connection:
-        """Acquire a newly opened connection, which the caller must release with ``reuse=False``."""
-        return self._open(self.permit())
-
     def _open(self, generation: int) -> Connection:
         connection = open_reader(self._path, self._registrars)
         connection.generation = generation

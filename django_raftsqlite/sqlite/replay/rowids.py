@@ -95,10 +95,8 @@ class Rowids:
         rows = self._connection.execute(f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?", (_LARGEST,)).fetchall()
         if not rows:
             return False
-        rows = self._connection.execute(
-            "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ? AND sql LIKE '%AUTOINCREMENT%'", (table,)
-        ).fetchall()
-        return not rows
+        *_, autoincrement = self._connection.column_metadata("main", table, "_rowid_")
+        return not autoincrement
 
 
 @contextmanager

@@ -142,6 +142,14 @@ class TestTheLargestRowid:
         assert (outcome.status, outcome.code) == (Status.ERROR, apsw.SQLITE_FULL)
         assert replica.rows("SELECT * FROM tag") == rows
 
+    @pytest.mark.parametrize(
+        "column", ["autoincrement_id", "note DEFAULT 'AUTOINCREMENT'", "note /* AUTOINCREMENT */"]
+    )
+    def test_the_word_autoincrement_hides_no_random_rowid(self, make: Make, column: str) -> None:
+        replica = make(f"CREATE TABLE tag(id INTEGER PRIMARY KEY, {column})", self.LAST)
+        outcome = replica.run("INSERT INTO tag VALUES (NULL, 'new')")
+        assert (outcome.status, outcome.code) == (Status.ERROR, apsw.SQLITE_FULL)
+
     def test_rows_with_their_own_ids_can_be_added_and_copied(self, make: Make) -> None:
         replica = make(self.TAG, self.LAST, "INSERT INTO tag VALUES (2 + 3, 'five'), (2 * 3, 'six')")
         replica.done(self.TAG.replace("tag", "copy"), "INSERT INTO copy SELECT * FROM tag ORDER BY id DESC")
