@@ -52,7 +52,7 @@ class Aftermath:
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
         simulation.wait(lambda: not simulation.restores.in_progress, HEALED, "every restore has its answer")
         simulation.wait(self._healed, HEALED, "what another program wrote is found and healed")
-        simulation.wait(simulation.settled, HEALED, "all nodes have applied the same")
+        self._await_settled()
         if simulation.scenario.services:
             simulation.wait(self._clocks_agree, CLOCKS_MEET, "all hosts have the same log time")
         if simulation.scenario.upgrade:
@@ -84,6 +84,21 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+
+    def _await_settled(self) -> None:
+        """Wait until all members have applied the same.
+
+        One entry may hold several requests that kill the process, and the cluster discovers and aborts them one by
+        one. Each abort therefore restarts the time limit.
+        """
+        simulation, poisons = self._simulation, self._simulation.poisons
+        while not simulation.settled():
+            aborts = poisons.aborts
+            simulation.wait(
+                lambda: simulation.settled() or poisons.aborts > aborts,  # noqa: B023
+                HEALED,
+                "all nodes have applied the same",
+            )
 
     def _operate(self) -> None:
         """Act as an operator who repairs a stuck member if only learners have applied the member's failing entry.

@@ -17,7 +17,8 @@ from .simulation import Report, run
 
 SHOWN = 200
 """The number of lines that are printed from the end of a failing seed's trace without --trace."""
-
+SEEDS_PER_PROCESS = 50
+"""The number of seeds after which a process is replaced, because each run leaves some megabytes behind."""
 
 _COUNTED = (
     "done",
@@ -53,7 +54,7 @@ def reports(seeds: range, jobs: int) -> Iterator[tuple[Report, float]]:
     if jobs == 1:
         yield from map(_run, seeds)
         return
-    with multiprocessing.get_context("spawn").Pool(jobs) as pool:
+    with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
         yield from pool.imap(_run, seeds)
 
 

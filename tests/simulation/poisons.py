@@ -68,6 +68,11 @@ class Poisons:
         self._motions: set[Motion] = set()
         self.deaths = 0
 
+    @property
+    def aborts(self) -> int:
+        """The number of different aborts that leaders have carried."""
+        return len({(motion.subject, motion.payload) for motion in self._motions if motion.step is Step.CARRIED})
+
     def add(self, fault: Fault, kind: str | None = None) -> None:
         """Poison the next request. ``kind`` is one of the following, and is drawn at random by default:
 
