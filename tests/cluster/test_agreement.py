@@ -155,7 +155,7 @@ def test_a_write_that_another_member_would_compute_otherwise_is_refused_at_its_a
     cluster.settle()
 
 
-SINES = "kind: the cluster uses sin(), with different last digits"
+SINES = "processor: the cluster uses sin(), with different last digits"
 LOCAL_TIME = "both: the cluster uses 'localtime', which is"
 
 
