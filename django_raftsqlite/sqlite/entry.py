@@ -133,9 +133,9 @@ class ChangeFormat(enum.IntEnum):
     COUNTED = 0
     """No digest: only the number of rows is used, because the changes were too large to record."""
     RECORDED = 1
-    """A digest of the changes in the order of SQLite's session extension."""
+    """The kind of digest that hashes the changes in the order in which SQLite's session extension lists them."""
     BY_ROW = 2
-    """A digest of the changed rows in sorted order, for a trial in which some changes were rolled back.
+    """The kind of digest that hashes the changed rows in sorted order, for a trial that rolled back some changes.
 
     Such changes affect the order of SQLite's session extension but are not in the log, so replay's order could
     differ.

@@ -41,7 +41,7 @@ class Behind(Exception):
 class Turn(Latch[int | TurnDenied]):
     """A transaction's request to use the scratch connection, and the transaction's state while it has the turn.
 
-    The latch's value is the log index that must be applied first, or a :class:`TurnDenied`. Points in time are
+    A waiting thread receives the log index that must be applied first, or a :class:`TurnDenied`. Points in time are
     monotonic seconds. The following attributes describe the transaction:
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.

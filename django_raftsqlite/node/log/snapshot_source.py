@@ -90,7 +90,8 @@ class SnapshotSource:
 
     Two kinds of members get a copy:
 
-    - A member that needs truncated entries is served as soon as this node leads, because the leader may need that
+    - A member that lacks entries which the log no longer holds is served as soon as this node leads, because the
+    leader may need that
       member to commit the first entry of the term. That is safe: a copy holds only applied entries, which stay
       committed in every later term (Raft paper section 7 requires no more).
     - A suspect or stuck member requests a copy that includes a certain index. No commit depends on such a copy, and a

@@ -140,8 +140,8 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
 class Membership:
     """Changes the members one at a time (Raft thesis chapter 4), and handles the messages about membership.
 
-    A configuration is in force as soon as the entry is written. ``sessions_stale`` asks the driver to reconnect to
-    all peers, usually because this node has just become part of a cluster. While the current term equals
+    A configuration is in force as soon as its log entry is written. ``sessions_stale`` asks the driver to reconnect
+    to all peers, usually because this node has just become part of a cluster. While the current term equals
     ``closed_in``, this leader admits no members, because it is raising the protocol version and cannot yet refuse
     older nodes.
     """

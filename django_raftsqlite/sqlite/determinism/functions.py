@@ -108,7 +108,7 @@ class FunctionRegistry:
         """Load an extension, as :meth:`sqlite3.Connection.load_extension` does. Raises OperationalError.
 
         ``setup``
-            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. Writes are refused.
+            SQL that runs after loading, such as ``"SELECT icu_load_collation('de', 'german')"``. It must not write.
         ``version``
             Any text that changes whenever the extension's results may change. Members compare the text.
         ``writes``
