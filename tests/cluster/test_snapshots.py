@@ -240,7 +240,7 @@ def test_a_copy_that_is_not_what_was_announced_is_not_taken(tmp_path: Path, monk
         away = away_and_behind(nodes)
         monkeypatch.setattr(SnapshotSource, "_offer", lambda self, copy: {**offer(self, copy), "index": 10_000})
         node = nodes.restart(away)
-        eventually(lambda: "not of 10000" in (node.status()["snapshots"]["problem"] or ""), "it says why")
+        eventually(lambda: "not at 10000" in (node.status()["snapshots"]["problem"] or ""), "it says why")
         assert node.status()["version"] == 1
         monkeypatch.undo()
         nodes.settle()

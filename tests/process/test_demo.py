@@ -13,7 +13,7 @@ from playwright.sync_api import expect, sync_playwright
 from tests.support.ports import free_range
 
 from .running import NODES, TESTPROJECT, Cluster, until
-from .test_admin_page import CHROMIUM, TIMEOUT_SECONDS
+from .test_admin_page import CHROMIUM, TIMEOUT_MS
 
 pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on this machine"),
@@ -49,7 +49,7 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
         page = browser.new_page(
             viewport={"width": 390, "height": 800}, base_url=f"http://127.0.0.1:{demo.port + node - 1}"
         )
-        page.set_default_timeout(TIMEOUT_SECONDS)
+        page.set_default_timeout(TIMEOUT_MS)
         page.on(
             "websocket", lambda socket: socket.on("framereceived", lambda frame: frames.append(json.loads(frame)))
         )
@@ -67,11 +67,11 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
     pids, leader = demo.ready(), demo.leader()
     first, second = (node for node in pids if node != leader)
     buyer, watcher = visit(first, "/"), visit(second, "/orders/")
-    expect(watcher.locator("#live")).to_have_text("Live.", timeout=TIMEOUT_SECONDS)
+    expect(watcher.locator("#live")).to_have_text("Live.", timeout=TIMEOUT_MS)
 
     picture = {"name": "my ink.svg", "mimeType": "image/svg+xml", "buffer": SVG}
     buyer.locator("input[type=file]").first.set_input_files(picture)
-    expect(buyer.locator(".message")).to_contain_text("has a new picture", timeout=TIMEOUT_SECONDS)
+    expect(buyer.locator(".message")).to_contain_text("has a new picture", timeout=TIMEOUT_MS)
     visitor = visit(second, "/")
     visitor.wait_for_function("document.querySelector('img').naturalWidth == 77")
     source = visitor.locator("img").first.get_attribute("src")
@@ -86,11 +86,11 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
         if number == 3:
             os.kill(pids[leader], signal.SIGKILL)
         buyer.get_by_role("button", name="Buy").first.click()
-        expect(buyer.locator(".message")).to_contain_text(f"Thank you, {name}", timeout=TIMEOUT_SECONDS)
+        expect(buyer.locator(".message")).to_contain_text(f"Thank you, {name}", timeout=TIMEOUT_MS)
 
-    expect(watcher.locator(".customer").first).to_have_text(names[-1], timeout=TIMEOUT_SECONDS)
+    expect(watcher.locator(".customer").first).to_have_text(names[-1], timeout=TIMEOUT_MS)
     assert watcher.locator(".customer").all_inner_texts()[: len(names)] == names[::-1]
-    expect(watcher.locator(".task").first).to_contain_text("Packed by", timeout=TIMEOUT_SECONDS)
+    expect(watcher.locator(".task").first).to_contain_text("Packed by", timeout=TIMEOUT_MS)
     placed = [re.search(r"customer (\d+)", frame["html"])[1] for frame in frames if frame["event"] == "placed"]
     assert placed == [str(number) for number in range(len(names))]
     assert watcher.evaluate("document.documentElement.scrollWidth") == 390
