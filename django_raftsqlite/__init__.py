@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from .tokens import session_token
     from .transactions import concurrent
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "CommitOutcomeUnknown",
