@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
+from .common.protocols import STATISTICS_SINCE
 from .gateway import gateway
 from .sqlite.tables import PREFIX, read_protocol
 from .sqlite.text import quoted
@@ -21,7 +22,7 @@ FEWEST_ROWS = 1000
 DRAINED = 10
 """A table that has shrunk by more than this factor, as a queue does at night, is not in its usual state."""
 
-SAFE_SINCE = 3
+SAFE_SINCE = STATISTICS_SINCE
 """The protocol from which all members use new statistics at once. Before it, their plans could differ."""
 
 

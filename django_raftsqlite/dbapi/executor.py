@@ -10,6 +10,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.priority import ReadThrottle
+from ..common.protocols import COUNTS_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -22,7 +23,7 @@ from ..exceptions import (
 )
 from ..node.api import Allowance, LeaseLost, Node
 from ..sqlite.determinism.capabilities import c_functions_of_statement
-from ..sqlite.entry import COUNTS_SINCE, Counts, Fence, Parameters, Result, Statement
+from ..sqlite.entry import Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private

@@ -13,6 +13,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import apsw
 from django.db import connections
 
+from ..common.protocols import GROUPS_SINCE
 from ..configuration import TEST
 from ..dbapi.connection import Connection
 from ..dbapi.errors import borrowed, from_reader
@@ -26,7 +27,6 @@ from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
 from ..sqlite import forking
 from ..sqlite.determinism.connections import Connection as SQLiteConnection
-from ..sqlite.entry import GROUPS_SINCE
 from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks

@@ -9,10 +9,11 @@ from math import inf
 from pathlib import Path
 from typing import IO, Any, Literal, NamedTuple, Protocol
 
+from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
 from ..sqlite.determinism.connections import PAGE_SIZE
 from ..sqlite.determinism.functions import Registrar
-from ..sqlite.entry import NEWEST, OLDEST, Answer, Base, Fence, Outcome, Result, Statement
+from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest

@@ -10,6 +10,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from ..common.clock import monotonic
+from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RECEIPTS_SINCE, RESTORE_SINCE, VERIFY_SINCE
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
@@ -37,7 +38,7 @@ from .integrity.suspect import unavailable as suspect_node
 from .log.compaction import Truncation
 from .log.retention import Upkeep
 from .messages import Outcomes
-from .protocol import CLAIM_BACKUP, LOCKS, RECEIPTS, RESTORE, VERIFY, Protocol, describe_blockers
+from .protocol import Protocol, describe_blockers
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .serving import Serving
 from .status.busy import Busy
@@ -115,10 +116,10 @@ class Calls:
         self._driver.call(self._leader_client.close_origin, origin)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        if request.kind is ItemKind.RESTORE and not request.sent:
-            self._need(RESTORE, "a restore", timeout=timeout)
+        if request.kind is ItemKind.RESTORE_SINCE and not request.sent:
+            self._need(RESTORE_SINCE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
-            self._need(LOCKS, "a lock", timeout=timeout)
+            self._need(LOCKS_SINCE, "a lock", timeout=timeout)
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
@@ -126,7 +127,7 @@ class Calls:
         return outcome
 
     def _await_receipts(self) -> None:
-        if self.view.connected and self._protocol.used >= RECEIPTS:
+        if self.view.connected and self._protocol.used >= RECEIPTS_SINCE:
             answer: Latch[bool] = Latch()
             self._driver.call(self._receipts.request, self._applied.index, answer.set)
             if answer.wait(LONGEST_FOR_RECEIPTS) is None:
@@ -364,16 +365,16 @@ class Calls:
 
     def verify(self, *, timeout: float) -> str:
         deadline = self._deadline_clock.now() + timeout
-        self._need(VERIFY, "a verification", timeout=timeout)
+        self._need(VERIFY_SINCE, "a verification", timeout=timeout)
         verification = os.urandom(16)
-        item = PendingItem(verification, deadline, ItemKind.VERIFY)
+        item = PendingItem(verification, deadline, ItemKind.VERIFY_SINCE)
         self._order(item, self._leader_client.open_origin, "the verification was not started")
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         deadline = self._deadline_clock.now() + timeout
-        self._need(CLAIM_BACKUP, "marking a backup as this database's", timeout=timeout)
-        item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
+        self._need(CLAIM_BACKUP_SINCE, "marking a backup as this database's", timeout=timeout)
+        item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP_SINCE)
         self._order(item, self._open, "the backup was not recorded in the database")
 
     def snapshot(self, *, timeout: float) -> str:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from ..common.clock import monotonic
+from ..common.protocols import LOCKS_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     DataError,
@@ -21,7 +22,7 @@ from ..exceptions import (
     OperationalError,
     Unavailable,
 )
-from ..sqlite.entry import LOCKS_SINCE, Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
+from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, NodeConfig

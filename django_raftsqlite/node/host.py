@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.clock import monotonic
 from ..common.disks import waits_for_room
+from ..common.protocols import SHARED_CLOCK_SINCE, VERIFY_SINCE
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
 from ..raft.config import RaftView
@@ -60,7 +61,7 @@ from .log.archive_fetch import EntryFetcher
 from .log.retention import PREFIX as SNAPSHOTS
 from .log.retention import Upkeep
 from .messages import Message
-from .protocol import SHARED_CLOCK, VERIFY, Protocol
+from .protocol import Protocol
 from .serving import Serving
 from .start import members_file
 from .start.adoption import ADOPTED, how_to_load
@@ -398,13 +399,13 @@ class HostedNode(Calls):
         return self._agreement.compare(here, there)
 
     def progress(self) -> Message:
-        shared = {"log_time": self._log_time.now()} if self.protocol_used >= SHARED_CLOCK else {}
+        shared = {"log_time": self._log_time.now()} if self.protocol_used >= SHARED_CLOCK_SINCE else {}
         return {**self._report.progress(), **shared}
 
     def order_verification(self) -> None:
-        if self._protocol.used >= VERIFY:
+        if self._protocol.used >= VERIFY_SINCE:
             deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
-            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
+            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY_SINCE))
 
     def on_commit_announced(self) -> None:
         """Schedule the applying of newly committed entries.

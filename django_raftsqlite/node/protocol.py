@@ -5,35 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from ..common.protocols import OLDEST
 from ..raft.config import RaftView
-from ..sqlite.entry import OLDEST
 from .messages import Host, Message, RaftPort
 
 if TYPE_CHECKING:
     from .cluster.leader_client import LeaderClient
-
-VERIFY = 2
-"""The first protocol version in which a log entry can make all members hash and compare their databases."""
-RESTORE = 2
-"""The first protocol version in which a file can replace the whole cluster's content."""
-ARCHIVE = 2
-"""The first protocol version in which the log can be archived. A log entry marks the start of each archive."""
-CLAIM_BACKUP = 3
-"""The first protocol version in which a database records which backups belong to it."""
-SHARED_CLOCK = 4
-"""The first protocol version in which members report their log time to each other."""
-RECEIPTS = 4
-"""The first protocol version in which members confirm to the writing node that they have applied a cache write."""
-LOCKS = 3
-"""The first protocol version with cluster-wide locks."""
-LEAVE_ARCHIVE = 3
-"""The first protocol version in which a cluster starts a new archive if another database writes to its current one.
-"""
-HELD = 2
-"""The first protocol version in which a node that claims the write lease again says that it already held the lease.
-
-The claim names the log index of the earlier grant, so that a new leader can serve the running transaction first.
-"""
 
 
 class Protocol:

@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 
 from ..common import files
+from ..common.protocols import FLAT_SINCE, MOTIONS_SINCE
 from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
 from .engine.consensus import payload_of
@@ -27,8 +28,7 @@ from .net.handshake import Difference, Facts, Hello, Identity
 from .net.history import FACT, committed, log_end, marks, parting
 from .net.session import PeerFault
 from .net.transport import Transport
-from .storage.log import FLAT_SINCE, LogFault, RaftLog, StateMismatch
-from .storage.motions import SINCE as MOTIONS_SINCE
+from .storage.log import LogFault, RaftLog, StateMismatch
 from .storage.motions import Motion, Step, Verdict, verdicts
 from .thread import LoopThread, lower_switch_interval
 

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
+from ..common import protocols
 from .errors import MalformedEntry, StatementError
 
 new_packer = partial(msgpack.Packer, unicode_errors="surrogatepass", buf_size=512)
@@ -64,7 +65,7 @@ class Statement(NamedTuple):
     ``clock`` is the wall clock in milliseconds since the Unix epoch, and ``seed`` is 63 random bits. ``expect`` is
     the :func:`result_digest` (8 bytes) of the result that the application saw, or None if it has seen no result yet.
     If the statement calls `changes()` or a related function, ``counts`` holds their values on the issuing connection
-    before the statement (from protocol version :data:`COUNTS_SINCE` on).
+    before the statement (from protocol version ``COUNTS_SINCE`` on).
     """
 
     sql: str
@@ -182,8 +183,8 @@ class Transaction:
       are discarded.
     - ``solo`` means that the transaction needs a log entry to itself.
     - ``groups`` is set if the request carries several independent autocommit writes, and holds the number of
-      statements in each. A failed write is rolled back, and the others are kept (since :data:`GROUPS_SINCE`).
-    - ``fences`` lists the locks that must be held when the transaction is applied (since :data:`LOCKS_SINCE`).
+      statements in each. A failed write is rolled back, and the others are kept (since ``GROUPS_SINCE``).
+    - ``fences`` lists the locks that must be held when the transaction is applied (since ``LOCKS_SINCE``).
     """
 
     request: RequestId
@@ -221,57 +222,22 @@ class ItemKind(enum.IntEnum):
 
 _kind = cache(ItemKind)
 
-OLDEST, NEWEST = 1, 4
-"""The oldest and newest protocol versions that this release supports. The features of each version are listed below,
-in :mod:`django_raftsqlite.node.protocol` and in :data:`django_raftsqlite.raft.member.roundtrips.SINCE`.
-"""
+
+NEWEST = protocols.NEWEST
+"""The name under which `raft deploy` of any release looks up the newest protocol version of the installed code."""
 
 SINCE = {
-    ItemKind.VERIFY: 2,
-    ItemKind.LINEAGE: 2,
-    ItemKind.RESTORE: 2,
-    ItemKind.BEGIN_ARCHIVE: 2,
-    ItemKind.SEEN: 3,
-    ItemKind.CLAIM_BACKUP: 3,
-    ItemKind.LEAVE_ARCHIVE: 3,
-    ItemKind.LOCK: 3,
-    ItemKind.ABORT: 4,
+    ItemKind.VERIFY: protocols.VERIFY_SINCE,
+    ItemKind.LINEAGE: protocols.RESTORE_SINCE,
+    ItemKind.RESTORE: protocols.RESTORE_SINCE,
+    ItemKind.BEGIN_ARCHIVE: protocols.ARCHIVE_SINCE,
+    ItemKind.SEEN: protocols.SEEN_SINCE,
+    ItemKind.CLAIM_BACKUP: protocols.CLAIM_BACKUP_SINCE,
+    ItemKind.LEAVE_ARCHIVE: protocols.LEAVE_ARCHIVE_SINCE,
+    ItemKind.LOCK: protocols.LOCKS_SINCE,
+    ItemKind.ABORT: protocols.MOTIONS_SINCE,
 }
 """The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
-
-BOUNDED_SINCE = 3
-"""The first protocol version that limits how many changed rows of a transaction are hashed to compare nodes."""
-
-COUNTS_SINCE = 3
-"""The first protocol version in which a statement may carry values for `changes()` and the related functions."""
-
-TRIED_SINCE = 3
-"""The first protocol version in which a write that may fail is tested on the sending node before it enters the log.
-"""
-
-CLOCK_SINCE = 2
-"""The first protocol version in which an entry may carry the leader's wall clock."""
-
-DEFINITIONS_SINCE = 3
-"""The first protocol version in which schema changes are counted, and a transaction may carry that count."""
-
-GROUPS_SINCE = 3
-"""The first protocol version in which one request may carry several writes that succeed or fail independently."""
-
-LOCKS_SINCE = 3
-"""The first protocol version that has cluster-wide locks, and transactions that apply only while a lock is held."""
-
-REPEATED_SINCE = 4
-"""The first protocol version in which a node may undo and rerun a transaction while applying it.
-
-The extra runs measure the size of the changed rows, or detect rowids that SQLite picked at random.
-"""
-
-ORPHANS_SINCE = 4
-"""The first protocol version in which a transaction can commit after repairing an existing foreign key violation.
-
-Such a transaction inserts the missing parent of orphaned rows.
-"""
 
 
 class Item(NamedTuple):
@@ -324,7 +290,7 @@ class Entry:
     """A log entry. ``time`` is the leader's log time in ms, which never decreases.
 
     ``clock`` is the leader's wall clock in ms since the Unix epoch. It is used for point-in-time restores, and as the
-    starting value of fencing tokens after a restore. ``clock`` is 0 before protocol version :data:`CLOCK_SINCE`, and
+    starting value of fencing tokens after a restore. ``clock`` is 0 before protocol version ``CLOCK_SINCE``, and
     in an entry that no leader wrote.
     """
 

@@ -74,7 +74,7 @@ class State:
     - ``digest`` (32 bytes) is a running hash of all applied requests, in order.
     - ``protocol`` is the cluster's protocol version, which never decreases. It changes rarely and has its own table.
     - ``definitions`` counts schema-changing transactions and restores, from protocol version
-      :data:`~.entry.DEFINITIONS_SINCE` on. Unlike SQLite's `schema_version`, it is the same on all nodes.
+      ``DEFINITIONS_SINCE`` on. Unlike SQLite's `schema_version`, it is the same on all nodes.
     """
 
     applied_index: int = 0

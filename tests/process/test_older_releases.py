@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
-from django_raftsqlite.sqlite.entry import NEWEST
 from tests.fixtures.make import PEERS, SECRET, TABLES
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.sqlite.entry import NEWEST
+from django_raftsqlite.common.protocols import NEWEST
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports

@@ -11,10 +11,10 @@ from typing import Any
 
 import msgpack
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
 from django_raftsqlite.node.api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, Moved, NodeConfig
 from django_raftsqlite.sqlite.entry import (
-    NEWEST,
     Answer,
     Base,
     Entry,

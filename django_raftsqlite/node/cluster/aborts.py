@@ -8,10 +8,11 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...common.clock import monotonic
+from ...common.protocols import MOTIONS_SINCE, OLDEST
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.storage.motions import SINCE, Motion, Step
-from ...sqlite.entry import OLDEST, RequestId, decode_entry
+from ...raft.storage.motions import Motion, Step
+from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
 from ...sqlite.replay.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
@@ -457,7 +458,7 @@ def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str
 
 def _older(reports: Mapping[str, Message]) -> set[str]:
     """Return the members whose release is too old for aborts, and would treat an abort's log entry as empty."""
-    return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < SINCE}
+    return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < MOTIONS_SINCE}
 
 
 def _listed(members: set[str]) -> str:

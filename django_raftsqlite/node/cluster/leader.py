@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from ...common.clock import monotonic
+from ...common.protocols import CLOCK_SINCE
 from ...raft.config import RaftView
-from ...sqlite.entry import CLOCK_SINCE, Entry, Item, ItemKind, encode_entry
+from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
 from ..telemetry.clocks import DeadlineClock, LogTime
 from .responsiveness import Responsiveness

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...common.clock import monotonic
+from ...common.protocols import HELD_SINCE
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ..messages import Host, Message, RaftPort
-from ..protocol import HELD
 from ..requests import PendingRequest, Requests
 from ..telemetry.clocks import Clocks, DeadlineClock, LogTime
 from ..threads import Applied, Latch
@@ -537,7 +537,7 @@ class LeaderClient:
             "who": who or claim.who,
             "nowait": claim.nowait,
         }
-        if self._host.protocol_used >= HELD:
+        if self._host.protocol_used >= HELD_SINCE:
             message["held"] = None if who is None else claim.held
         if not self._to_leader(message) and self._claim is claim:
             claim.sent_to = None

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from math import inf
 
 from ...common.clock import monotonic
+from ...common.protocols import PRIORITIES_SINCE
 from ...raft.config import RaftView
 from ..api import NodeConfig
 from ..messages import Message
@@ -23,8 +24,6 @@ from .member_lookup import MemberLookup
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-SINCE = 4
-"""The first protocol version in which a leader hands over to a voter with a higher priority."""
 STEADY_SECONDS = 30.0
 """The time, in seconds, for which a voter must have been healthy before receiving the leadership."""
 MAX_WAIT_SECONDS = 3600.0
@@ -170,7 +169,7 @@ class Preference:
             # A node with priority 0 needs the answer in advance, since such a node hands over as soon as it leads.
             needed = bool(voters) and (view.role == "leader" or self._config.priority == 0)
             self._followed_leader = self._following.followed_leader() if needed else None
-        may_hand_over = view.role == "leader" and view.established and protocol >= SINCE
+        may_hand_over = view.role == "leader" and view.established and protocol >= PRIORITIES_SINCE
         successor = self._choose_successor(now, heard) if may_hand_over else None
         if successor is None:
             self._due = None

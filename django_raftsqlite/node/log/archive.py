@@ -10,6 +10,7 @@ from itertools import dropwhile, takewhile, tee
 from typing import Any
 
 from ...common.clock import monotonic
+from ...common.protocols import ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.motions import Step
@@ -17,7 +18,6 @@ from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
 from ..cluster.leader_client import LeaderClient
-from ..protocol import ARCHIVE, LEAVE_ARCHIVE
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_history import parting
@@ -188,14 +188,14 @@ class Archiver:
             return
         archive = self._applier.archive
         if archive is None:
-            if self._applier.state.protocol >= ARCHIVE:
+            if self._applier.state.protocol >= ARCHIVE_SINCE:
                 self._due = now + self._config.interval
                 self._leader_client.leader.begin_archive(os.urandom(16))
         elif not self._driver.has_quorum_contact:
             return
         elif self._parted is not None and self._parted[0] == archive.name:
             self._due = now + self._config.interval
-            if self._applier.state.protocol >= LEAVE_ARCHIVE:
+            if self._applier.state.protocol >= LEAVE_ARCHIVE_SINCE:
                 self._leader_client.leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
             self._inspect_archive(archive, view)

@@ -8,15 +8,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Sequence
 
+from ...common.protocols import PINGS_SINCE
 from .. import clock
 from ..config import RaftConfig
 from ..engine.consensus import Consensus
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from .handover import Reluctance
-
-SINCE = 2
-"""The first protocol version that has pings and pongs."""
 
 ROUND_TRIP_FACTOR = 10.0
 """The number of round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
@@ -140,7 +138,7 @@ class Pings:
 
     def send(self, peer: str) -> bool:
         """Ping a peer, if the cluster's protocol has pings. Return whether the ping was sent."""
-        return self.protocol >= SINCE and self._outbox.send(peer, {"type": "ping"})
+        return self.protocol >= PINGS_SINCE and self._outbox.send(peer, {"type": "ping"})
 
     def answered(self, peer: str, seq: int) -> None:
         """Handle the pong for ping ``seq``, and update the election timeout unless the settings fix the timeout."""

@@ -36,12 +36,6 @@ MAX_ENTRY = 8 * 1024 * 1024
 CONFIGURATION = b"\x10"
 """The type byte of an entry that holds a new configuration of the members."""
 
-FLAT_SINCE = 3
-"""The first protocol version at which the log may keep its newest entries in a flat file beside the SQLite file.
-
-Older releases would ignore that file and lose the entries. Once the cluster uses this version, no member can be
-downgraded to such a release.
-"""
 
 HEADROOM = 512 * 1024
 """The bytes that are preallocated at the end of the log's -wal file.

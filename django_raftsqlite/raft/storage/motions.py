@@ -9,9 +9,6 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import NamedTuple
 
-SINCE = 4
-"""The protocol version that every member must support once the cluster's log has held a motion."""
-
 
 class Step(IntEnum):
     """The kind of a motion, stored as the entry's first byte. A PROPOSED abort is later CARRIED or WITHDRAWN."""

@@ -194,7 +194,7 @@ class StatementCounters:
         """Reset all counters to 0 at the start of a transaction.
 
         With ``marked``, `last_insert_rowid()` is set to a sentinel instead, so that :meth:`inserted` can detect
-        whether a row was inserted. Pass ``marked`` only from protocol version :data:`~..entry.COUNTS_SINCE` on, where
+        whether a row was inserted. Pass ``marked`` only from protocol version ``COUNTS_SINCE`` on, where
         a statement that reads the rowid carries its own value and so never sees the sentinel.
         """
         connection = self._connection()

@@ -6,17 +6,8 @@ from dataclasses import dataclass, field
 
 import msgpack
 
-from ..entry import (
-    DEFINITIONS_SINCE,
-    LOCKS_SINCE,
-    Item,
-    ItemKind,
-    Outcome,
-    RequestId,
-    Status,
-    Transaction,
-    encode_outcome,
-)
+from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
+from ..entry import Item, ItemKind, Outcome, RequestId, Status, Transaction, encode_outcome
 from ..errors import MalformedEntry
 from ..tables import Archive, State
 from .digest import new_digest

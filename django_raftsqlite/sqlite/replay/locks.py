@@ -27,8 +27,6 @@ The limit keeps locks from expiring during an outage, when their holders cannot 
 NEW_LINEAGE = 2**32
 """The number of fencing tokens to skip after a restore or recovery, so that no token of a lost entry is reused."""
 
-CLOCK_TOKENS_SINCE = 4
-"""The first protocol version in which fencing tokens continue from the wall clock after a restore."""
 
 EARLIEST_CLOCK, LATEST_CLOCK = 2**40, 2**43
 """The range of plausible wall clocks, in milliseconds since the Unix epoch: the years 2004 to 2248."""

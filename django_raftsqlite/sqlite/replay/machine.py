@@ -11,13 +11,12 @@ from typing import Any
 
 import apsw
 
+from ...common.protocols import CLOCK_SINCE, NEWEST
 from .. import free_space
 from ..determinism.capabilities import c_functions_of_schema
 from ..determinism.connections import PAGE_SIZE, Connection, TimeLimit
 from ..determinism.functions import Registrar
 from ..entry import (
-    CLOCK_SINCE,
-    NEWEST,
     SINCE,
     Base,
     Entry,

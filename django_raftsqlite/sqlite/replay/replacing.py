@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 
 import apsw
 
-from ..entry import DEFINITIONS_SINCE, LOCKS_SINCE, Outcome, Status, encode_outcome
+from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE
+from ..entry import Outcome, Status, encode_outcome
 from ..errors import NodeFault
 from ..file.copying import BYTES_AT_ONCE, SYNC_BYTES, inspect_copy, need_space, open_copy, pace, put_in_place
 from ..tables import (
@@ -28,7 +29,7 @@ from ..tables import (
     save_unlogged,
 )
 from .draft import Draft
-from .locks import CLOCK_TOKENS_SINCE, Locks, load_known
+from .locks import Locks, load_known
 from .parts import Incomplete
 from .restoring import Restore, assemble, left_tokens, unfit, write_state
 from .transactions import Decision

@@ -9,10 +9,11 @@ from pathlib import Path
 import apsw
 
 from ...common.disks import free_bytes
+from ...common.protocols import COUNTS_SINCE, SEEN_SINCE
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
-from ..entry import COUNTS_SINCE, SINCE, Base, ItemKind, Result, SeenChanges, Statement
+from ..entry import Base, Result, SeenChanges, Statement
 from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
 from ..sql.pragmas import StatePragmas
@@ -104,7 +105,7 @@ class Scratch:
 
     def record(self) -> None:
         """Enable the recording of changed rows for the transaction just begun, so that :meth:`seen` can hash them."""
-        self._records = self._protocol >= SINCE[ItemKind.SEEN]
+        self._records = self._protocol >= SEEN_SINCE
 
     def seen(self) -> SeenChanges | None:
         """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.

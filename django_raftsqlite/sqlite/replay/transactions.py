@@ -9,15 +9,11 @@ from itertools import islice
 
 import apsw
 
+from ...common.protocols import BOUNDED_SINCE, COUNTS_SINCE, ORPHANS_SINCE, REPEATED_SINCE, TRIED_SINCE
 from ..determinism.capabilities import c_functions_of_statement
 from ..determinism.connections import Connection
 from ..entry import (
-    BOUNDED_SINCE,
-    COUNTS_SINCE,
-    ORPHANS_SINCE,
-    REPEATED_SINCE,
     SEEN_BYTES,
-    TRIED_SINCE,
     Answer,
     ChangeFormat,
     Outcome,

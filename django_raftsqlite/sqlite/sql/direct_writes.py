@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import apsw
 
+from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import Connection
-from ..entry import DEFINITIONS_SINCE
 from ..tables import load_definitions, read_protocol
 from ..text import DML, Token, tokens
 from .classify import Classified, may_count

@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.integrity.divergence import Digests
 from django_raftsqlite.node.log import archive as archiving
@@ -42,7 +43,6 @@ from django_raftsqlite.node.messages import Message
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
-from django_raftsqlite.sqlite.entry import NEWEST
 from django_raftsqlite.sqlite.tables import Archive
 from tests.support.clocks import Clock
 from tests.support.seeds import choose_seed

@@ -11,8 +11,9 @@ from typing import Any
 import apsw
 import pytest
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.sqlite.determinism.connections import TimeLimit
-from django_raftsqlite.sqlite.entry import NEWEST, Item, RequestId
+from django_raftsqlite.sqlite.entry import Item, RequestId
 from django_raftsqlite.sqlite.errors import NodeFault, NotBatchable
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.replay.machine import StateMachine

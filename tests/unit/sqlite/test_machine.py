@@ -13,9 +13,9 @@ from pathlib import Path
 import apsw
 import pytest
 
+from django_raftsqlite.common.protocols import TRIED_SINCE
 from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.entry import (
-    TRIED_SINCE,
     Base,
     Entry,
     Item,

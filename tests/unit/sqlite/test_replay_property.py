@@ -16,7 +16,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, event, given, note, seed, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.entry import NEWEST, Item, Outcome, Statement, Status, result_digest, with_seen
+from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.sqlite.entry import Item, Outcome, Statement, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.replay.scratch import Scratch
 from django_raftsqlite.sqlite.text import traits

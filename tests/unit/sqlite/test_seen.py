@@ -10,16 +10,8 @@ from collections.abc import Callable, Iterator
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import (
-    NEWEST,
-    ChangeFormat,
-    Item,
-    Outcome,
-    SeenChanges,
-    Status,
-    result_digest,
-    with_seen,
-)
+from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.sqlite.entry import ChangeFormat, Item, Outcome, SeenChanges, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.replay.digest import Recorder
 from django_raftsqlite.sqlite.replay.scratch import Scratch

@@ -7,7 +7,8 @@ from collections.abc import Callable
 import apsw
 import pytest
 
-from django_raftsqlite.sqlite.entry import NEWEST, Status
+from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
 from django_raftsqlite.sqlite.replay.scratch import Scratch
 

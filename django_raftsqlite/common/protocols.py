@@ -1,0 +1,65 @@
+"""The versions of the protocol between members, and what each version brought.
+
+Each ``*_SINCE`` constant is the first version with a feature. No member uses a feature before the cluster uses that
+version, which ``node/protocol.py`` decides.
+"""
+
+OLDEST, NEWEST = 1, 4
+"""The oldest and newest protocol versions that this release supports."""
+
+# Version 2
+
+ARCHIVE_SINCE = 2
+"""The log can be archived. A log entry marks the start of each archive."""
+CLOCK_SINCE = 2
+"""An entry may carry the leader's wall clock."""
+HELD_SINCE = 2
+"""A repeated claim of the write lease names the earlier grant, so that a new leader can serve that claim first."""
+PINGS_SINCE = 2
+"""Members measure their round trips with pings and pongs."""
+RESTORE_SINCE = 2
+"""A file can replace the whole cluster's content, and a log entry can begin a new lineage."""
+VERIFY_SINCE = 2
+"""A log entry can make all members hash and compare their databases."""
+
+# Version 3
+
+BOUNDED_SINCE = 3
+"""Only a limited number of a transaction's changed rows are hashed to compare nodes."""
+CLAIM_BACKUP_SINCE = 3
+"""A database records which backups belong to it."""
+COUNTS_SINCE = 3
+"""A statement may carry values for `changes()` and the related functions."""
+DEFINITIONS_SINCE = 3
+"""Schema changes are counted, and a transaction may carry that count."""
+FLAT_SINCE = 3
+"""The log may keep its newest entries in a flat file, which older releases would ignore."""
+GROUPS_SINCE = 3
+"""One request may carry several writes that succeed or fail independently."""
+LEAVE_ARCHIVE_SINCE = 3
+"""A cluster starts a new archive if another database writes to its current one."""
+LOCKS_SINCE = 3
+"""There are cluster-wide locks, and transactions that apply only while a lock is held."""
+SEEN_SINCE = 3
+"""A transaction may carry a digest of the changes that its author saw."""
+STATISTICS_SINCE = 3
+"""All members use new statistics at once, so that their query plans cannot differ."""
+TRIED_SINCE = 3
+"""A write that may fail is tested on the sending node before it enters the log."""
+
+# Version 4
+
+CLOCK_TOKENS_SINCE = 4
+"""Fencing tokens continue from the wall clock after a restore."""
+MOTIONS_SINCE = 4
+"""The cluster can abort a request. Once the log has held a motion, every member must support this version."""
+ORPHANS_SINCE = 4
+"""A transaction can commit after it has inserted the missing parent of orphaned rows."""
+PRIORITIES_SINCE = 4
+"""A leader hands over to a voter with a higher priority."""
+RECEIPTS_SINCE = 4
+"""Members confirm to the writing node that they have applied a cache write."""
+REPEATED_SINCE = 4
+"""A node may undo and rerun a transaction, to measure its changed rows or to detect rowids picked at random."""
+SHARED_CLOCK_SINCE = 4
+"""Members report their log time to each other."""
