@@ -116,7 +116,7 @@ class Calls:
         self._driver.call(self._leader_client.close_origin, origin)
 
     def execute(self, request: Request, *, timeout: float) -> Outcome:
-        if request.kind is ItemKind.RESTORE_SINCE and not request.sent:
+        if request.kind is ItemKind.RESTORE and not request.sent:
             self._need(RESTORE_SINCE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS_SINCE, "a lock", timeout=timeout)
@@ -367,14 +367,14 @@ class Calls:
         deadline = self._deadline_clock.now() + timeout
         self._need(VERIFY_SINCE, "a verification", timeout=timeout)
         verification = os.urandom(16)
-        item = PendingItem(verification, deadline, ItemKind.VERIFY_SINCE)
+        item = PendingItem(verification, deadline, ItemKind.VERIFY)
         self._order(item, self._leader_client.open_origin, "the verification was not started")
         return verification.hex()
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         deadline = self._deadline_clock.now() + timeout
         self._need(CLAIM_BACKUP_SINCE, "marking a backup as this database's", timeout=timeout)
-        item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP_SINCE)
+        item = PendingItem(name, deadline, ItemKind.CLAIM_BACKUP)
         self._order(item, self._open, "the backup was not recorded in the database")
 
     def snapshot(self, *, timeout: float) -> str:

@@ -405,7 +405,7 @@ class HostedNode(Calls):
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY_SINCE:
             deadline = self._deadline_clock.now() + ORDER_INTERVAL_SECONDS
-            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY_SINCE))
+            self._leader_client.open_origin(PendingItem(os.urandom(16), deadline, ItemKind.VERIFY))
 
     def on_commit_announced(self) -> None:
         """Schedule the applying of newly committed entries.
