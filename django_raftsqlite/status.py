@@ -32,7 +32,7 @@ __all__ = [
     "why_not_ready",
 ]
 
-Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging"]
+Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging", "joining"]
 """A reason why a node may not count as ready."""
 
 
@@ -113,12 +113,15 @@ class Demands:
     ``sync``
         It applies everything that is committed anywhere at this moment (a read barrier), within ``timeout`` seconds;
         None: within the alias's own ``timeout``.
+    ``joined``
+        It has its final role in the cluster, so that another machine may be stopped.
     """
 
     leader: bool = False
     max_lag: int | None = None
     sync: bool = False
     timeout: float | None = None
+    joined: bool = False
 
 
 def why_not_ready(using: str, demands: Demands) -> str | None:
@@ -149,12 +152,15 @@ def obstacles(status: NodeStatus, demands: Demands) -> list[Obstacle]:
     Every probe of readiness uses this rule. The read barrier of ``demands.sync`` is left to the caller.
     """
     needs_leader = demands.leader or demands.max_lag is not None or demands.sync
+    # A follower's own commit index ends with its log, however far ahead the others are.
+    committed = max([status["commit_index"], *(each["applied"] or 0 for each in status.get("members", ()))])
     found: dict[Obstacle, bool] = {
         "failed": status["role"] == "failed",
         "suspect": status.get("suspect") is not None,
         "stuck": status.get("stuck") is not None,
         "no leader": needs_leader and not has_leader(status),
         "catching up": not status.get("ready"),
-        "lagging": demands.max_lag is not None and status["commit_index"] - status["applied_index"] > demands.max_lag,
+        "lagging": demands.max_lag is not None and committed - status["applied_index"] > demands.max_lag,
+        "joining": demands.joined and status["role"] in {"joining", "newcomer"},
     }
     return [obstacle for obstacle, present in found.items() if present]

@@ -98,7 +98,7 @@ def readiness(node: Gateway, query: Mapping[str, str], timeout: float) -> tuple[
     if "no leader" in found:
         return False, "\n".join([*lines, f"[+]leader not contactable: {status['leader']}"])
     lines.append("[+]leader ok")
-    if {"catching up", "suspect", "stuck"}.intersection(found):
+    if found:
         return False, "\n".join([*lines, "[+]store not ready"])
     lines.append("[+]store ok")
     if "sync" in query:

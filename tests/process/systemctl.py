@@ -24,11 +24,12 @@ ONLY = {
     "Restart": "always",
     "KillMode": "mixed",
     "OOMPolicy": "continue",
+    "LimitNOFILE": "65536",
     "NoNewPrivileges": "yes",
     "PrivateTmp": "yes",
     "ProtectSystem": "strict",
 }
-"""The directives for which only one value is supported. OOMPolicy has no effect here."""
+"""The directives for which only one value is supported. OOMPolicy and LimitNOFILE have no effect here."""
 READ = {
     *("User", "Group", "UMask", "WorkingDirectory", "EnvironmentFile", "Environment", "RuntimeDirectory"),
     *("ExecStart", "ExecReload", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec"),

@@ -14,7 +14,7 @@ from django.core.management.base import CommandError
 from ...common.clock import monotonic
 from ...configuration.following import with_followers
 from ...node.status_types import NodeStatus
-from ...status import Demands, aliases, awaits_founders, has_leader, obstacles
+from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
@@ -23,6 +23,7 @@ from ..text import render, render_overview, render_verdict
 
 WATCH_POLL_SECONDS = 1.0
 WAIT_POLL_SECONDS = 0.2
+BARRIER_SECONDS = 60.0
 FOUNDING_SECONDS = 10.0
 """Seconds in which a follower begins if all machines run it."""
 
@@ -39,7 +40,7 @@ def add(verbs: Verbs) -> None:
         "--wait",
         type=float,
         metavar="SECONDS",
-        help="wait until the node is ready, and has applied everything that was committed when it found a leader; "
+        help="wait until the node is ready, has joined its cluster, and has applied everything that is committed; "
         "exit status 1 if that takes longer",
     )
     parser.add_argument("--watch", action="store_true", help="show it again every second, until Ctrl-C")
@@ -113,40 +114,38 @@ def _watch(context: Context) -> None:
 
 
 def _wait(context: Context, deadline: float, *, excused: bool) -> None:
-    """Wait until the node serves, and has applied what was committed when it was first seen with a leader.
+    """Wait until the node is ready, and has applied what is committed by then.
 
     ``excused``: a follower that waits for its other founders is waited for only as long as they usually take.
     """
-    timeout = context.options["wait"]
-    patience = min(monotonic() + FOUNDING_SECONDS, deadline)
-    sought: int | None = None
+    founded = min(monotonic() + FOUNDING_SECONDS, deadline)
     while True:
         try:
-            status = context.status()
+            with context.attach() as node:
+                status = node.status()
+                if excused and awaits_founders(context.alias, status) and monotonic() >= founded:
+                    return
+                found = obstacles(status, Demands(sync=True, joined=True))
+                if not found:
+                    node.read_barrier(timeout=min(max(deadline - monotonic(), 1.0), BARRIER_SECONDS))
+                    return
+            missing = _explain(found[0], status)
         except CommandError as error:
-            missing: str | None = str(error)
-        else:
-            if excused and awaits_founders(context.alias, status) and monotonic() >= patience:
-                return
-            if sought is None and has_leader(status):
-                sought = status["commit_index"]
-            missing = _missing(status, sought)
-        if missing is None:
-            return
+            missing = str(error)
         if monotonic() > deadline:
+            timeout = context.options["wait"]
             raise CommandError(f"{context.config.address} is not ready after {timeout:g} s: {missing}")
         time.sleep(WAIT_POLL_SECONDS)
 
 
-def _missing(status: NodeStatus, sought: int | None) -> str | None:
-    """Return why the node does not serve the log index ``sought`` yet, or None if it does."""
-    if sought is None:
-        return status.get("problem") or "it cannot reach a leader"
-    found = obstacles(status, Demands())
-    if "suspect" in found:
-        return status["suspect"]
-    if "stuck" in found:
-        return status["stuck"]
-    if status["applied_index"] < sought:
-        return f"it has applied log entries up to {status['applied_index']} of {sought}"
-    return None
+def _explain(obstacle: Obstacle, status: NodeStatus) -> str:
+    """Return the details of an obstacle, which the public probes do not show."""
+    details = {
+        "failed": status["reason"],
+        "suspect": status.get("suspect"),
+        "stuck": status.get("stuck"),
+        "no leader": status.get("problem") or "it cannot reach a leader",
+        "catching up": f"it is catching up with its cluster, and is at log index {status['applied_index']}",
+        "joining": "it has not been promoted to a voter yet",
+    }
+    return details.get(obstacle) or obstacle

@@ -66,6 +66,10 @@ class FakeNode:
     def status(self) -> dict[str, Any]:
         return self._status
 
+    def read_barrier(self, *, timeout: float) -> None:
+        if self._status["applied_index"] < 90:
+            raise Unavailable("the node has not applied log index 90", "too slow")
+
     def close(self) -> None:
         self.closed = True
 
@@ -179,11 +183,12 @@ def test_status_watch_outlasts_a_restart_of_the_node_and_ends_with_ctrl_c(monkey
 def test_status_wait_returns_when_the_node_has_caught_up_or_says_what_is_missing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    lagging, ready = FakeNode(STATUS), FakeNode({**STATUS, "commit_index": 95, "applied_index": 90})
+    lagging = FakeNode({**STATUS, "ready": True})
+    ready = FakeNode({**STATUS, "ready": True, "commit_index": 95, "applied_index": 90})
     monkeypatch.setattr(context, "attach_node", Mock(side_effect=[None, lagging, ready, ready, lagging]))
     monkeypatch.setattr(f"{VERBS}.status.WAIT_POLL_SECONDS", 0)
     assert json.loads(shown("status", "--wait", "60", "--format", "json"))["applied_index"] == 90
-    with pytest.raises(CommandError, match="up to 88 of 90") as error:
+    with pytest.raises(CommandError, match="not applied log index 90") as error:
         shown("status", "--wait", "0")
     assert error.value.returncode == 1
 
@@ -407,7 +412,7 @@ def test_status_exits_with_1_without_a_leader(monkeypatch: Any) -> None:
 
 def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) -> None:
     seen = iter([{"leader": None}, {}, {"commit_index": 95, "applied_index": 89}, {"applied_index": 90}, {}])
-    monkeypatch.setattr(context, "attach_node", lambda config: FakeNode({**STATUS, **next(seen)}))
+    monkeypatch.setattr(context, "attach_node", lambda config: FakeNode({**STATUS, "ready": True, **next(seen)}))
     assert "127.0.0.1:7101" in shown("status", "--wait", "20")
     assert list(seen) == []
 
@@ -418,7 +423,10 @@ def test_status_waits_until_the_node_has_what_was_committed(monkeypatch: Any) ->
         ({"leader": None}, "it cannot reach a leader"),
         ({"leader": None, "problem": "the group has not begun"}, "the group has not begun"),
         ({"suspect": "its file was edited"}, "its file was edited"),
-        ({}, "it has applied log entries up to 88 of 90"),
+        ({"role": "failed", "reason": "its log is damaged"}, "its log is damaged"),
+        ({"role": "joining", "ready": False, "commit_index": 0, "applied_index": 0}, "it is catching up"),
+        ({"role": "newcomer", "ready": True, "applied_index": 90}, "not been promoted"),
+        ({"ready": True, "commit_index": 88}, "not applied log index 90"),
     ],
 )
 def test_status_says_what_it_waited_for_in_vain(changed: dict[str, Any], missing: str, monkeypatch: Any) -> None:

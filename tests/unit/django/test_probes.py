@@ -104,6 +104,10 @@ SOUND = {
         ({"leader_reachable": False}, Demands(sync=True), "no leader"),
         ({}, Demands(max_lag=10), None),
         ({}, Demands(max_lag=9), "lagging"),
+        ({"members": [{"applied": 5000}, {"applied": None}]}, Demands(max_lag=10), "lagging"),
+        ({"role": "newcomer"}, Demands(), None),
+        ({"role": "newcomer"}, Demands(joined=True), "joining"),
+        ({"role": "learner"}, Demands(joined=True), None),
     ],
 )
 def test_each_demand_is_looked_at(
