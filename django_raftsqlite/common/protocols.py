@@ -4,7 +4,7 @@ Each ``*_SINCE`` constant is the first version with a feature. No member uses a 
 version, which ``node/protocol.py`` decides.
 """
 
-OLDEST, NEWEST = 1, 4
+OLDEST, NEWEST = 1, 5
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -63,3 +63,5 @@ REPEATED_SINCE = 4
 """A node may undo and rerun a transaction, to measure its changed rows or to detect rowids picked at random."""
 SHARED_CLOCK_SINCE = 4
 """Members report their log time to each other."""
+
+# Version 5

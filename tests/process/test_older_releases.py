@@ -31,6 +31,7 @@ FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
+(PREVIOUS,) = FIXTURES.glob("format5/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 
@@ -256,7 +257,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, FOURTH) for number in range(3)]
+    nodes = [node(number, PREVIOUS) for number in range(3)]
     for each in nodes:
         each.ready()
     expected = EXPECTED["format4"]["three"]
@@ -286,11 +287,12 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
         (tmp_path / str(number)).mkdir(exist_ok=True)
         return start(release, tmp_path / str(number), peers[number], " ".join(peers), SECRET)
 
-    nodes = [node(number, FOURTH) for number in range(3)]
+    nodes = [node(number, PREVIOUS) for number in range(3)]
     for each in nodes:
         each.ready().run("CREATE TABLE IF NOT EXISTS t (n)")
     written: list[list[int]] = []
-    for number, release in [(0, PRESENT), (1, PRESENT), (0, FOURTH), (1, FOURTH), *((n, PRESENT) for n in range(3))]:
+    there_and_back = [(0, PRESENT), (1, PRESENT), (0, PREVIOUS), (1, PREVIOUS)]
+    for number, release in [*there_and_back, *((n, PRESENT) for n in range(3))]:
         writer = nodes[number - 1]
         for _ in range(100):
             written.append([len(written)])
@@ -299,7 +301,9 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
         nodes[number] = node(number, release).ready()
         assert [writer.answer() for _ in range(100)] == [["rows", []]] * 100
         nodes[number].run("DELETE FROM t WHERE false")
-    eventually((tmp_path / "0" / "db.sqlite3.raft" / "log.sqlite3-flat").exists, "the new protocol is used")
+    eventually(
+        lambda: nodes[0].run("SELECT version FROM _raftsqlite_protocol") == [[NEWEST]], "the new protocol is used"
+    )
     nodes[0].run("DELETE FROM t WHERE false")
     nodes[0].kill()
     assert node(0, FIRST).exit_status() == 1

@@ -21,7 +21,7 @@ from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format4/django_raftsqlite-0.2.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
 REGISTRAR = "shop.sql.register"
 
 NewMachines = Callable[[Path, list[str | None]], list[Machine]]

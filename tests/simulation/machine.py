@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import HostedNode
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OLD, NEW = (1, 1), (1, 4)
+OLD, NEW = (1, 1), (1, NEWEST)
 """The ranges of protocol versions that the old and the new release of the program support."""
 
 
