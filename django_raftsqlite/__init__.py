@@ -1,4 +1,4 @@
-"""A Django database backend: SQLite, replicated by a Raft group that runs inside the Django processes.
+"""A Django database backend: SQLite, replicated by a Raft cluster that runs inside the Django processes.
 
 ``ENGINE = "django_raftsqlite"``. Applications can import from here before settings are configured.
 """
@@ -12,7 +12,16 @@ from .common import logs as _logs  # noqa: F401 - before any module has a logger
 
 if TYPE_CHECKING:
     from .consistency import reads
-    from .errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable, WriteAborted
+    from .errors import (
+        CommitOutcomeUnknown,
+        HostLost,
+        LeaseTimeout,
+        LockLost,
+        LockTimeout,
+        TransactionConflict,
+        Unavailable,
+        WriteAborted,
+    )
     from .retrying import retry
     from .status import node_status
     from .tokens import session_token
@@ -24,6 +33,8 @@ __all__ = [
     "CommitOutcomeUnknown",
     "HostLost",
     "LeaseTimeout",
+    "LockLost",
+    "LockTimeout",
     "TransactionConflict",
     "Unavailable",
     "WriteAborted",
@@ -39,6 +50,8 @@ _HOME = {
     "CommitOutcomeUnknown": "errors",
     "HostLost": "errors",
     "LeaseTimeout": "errors",
+    "LockLost": "errors",
+    "LockTimeout": "errors",
     "TransactionConflict": "errors",
     "Unavailable": "errors",
     "WriteAborted": "errors",

@@ -11,6 +11,8 @@
     ├── LockTimeout             another process has the lock
     ├── LockLost                the lock is not held any more
     └── HostLost                the process that hosted this machine's node ended before it answered
+
+Each class also inherits from the driver's class of the same name in :mod:`~.exceptions`, so either one catches it.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Any
 
-from django.db.utils import DatabaseErrorWrapper, OperationalError
+from django.db.utils import DatabaseErrorWrapper, Error, OperationalError
 
 from . import exceptions
 
@@ -36,25 +38,28 @@ __all__ = [
 ]
 
 
-class Unavailable(OperationalError):
+class Unavailable(OperationalError, exceptions.Unavailable):
     """The cluster could not take the request before its deadline, and certainly did not execute it.
 
     ``reason`` (str) is ``"no leader"``, ``"no quorum"``, ``"too slow"``, ``"full"``, ``"stuck"``, ``"failed"`` or
     ``"suspect"``.
     """
 
-    reason: str = ""
+    reason: str = ""  # type: ignore[assignment]
+
+    def __init__(self, *args: object) -> None:
+        Exception.__init__(self, *args)  # the driver's constructor requires a reason, and Django's does not
 
 
-class LeaseTimeout(OperationalError):
+class LeaseTimeout(OperationalError, exceptions.LeaseTimeout):
     """Another transaction held the write lease until the deadline ("database is locked")."""
 
 
-class TransactionConflict(OperationalError):
+class TransactionConflict(OperationalError, exceptions.TransactionConflict):
     """The transaction was rolled back because of a concurrent one; it can be retried as a whole."""
 
 
-class CommitOutcomeUnknown(OperationalError):
+class CommitOutcomeUnknown(OperationalError, exceptions.CommitOutcomeUnknown):
     """The deadline passed while a write was under way: it may or may not have been committed.
 
     A read cannot tell, because the write may still be committed afterwards. Repeat it only if a unique key, chosen
@@ -62,22 +67,22 @@ class CommitOutcomeUnknown(OperationalError):
     """
 
 
-class WriteAborted(OperationalError):
+class WriteAborted(OperationalError, exceptions.WriteAborted):
     """No member could apply the write, so the cluster aborted it. Nothing of it is kept; the message has the cause.
 
     Do not retry it unchanged: each attempt holds up all other writes.
     """
 
 
-class LockTimeout(OperationalError):
+class LockTimeout(OperationalError, exceptions.LockTimeout):
     """Another process held the lock for longer than ``wait``."""
 
 
-class LockLost(OperationalError):
+class LockLost(OperationalError, exceptions.LockLost):
     """The lock is no longer held, and the writes that needed it were not committed."""
 
 
-class HostLost(OperationalError):
+class HostLost(OperationalError, exceptions.HostLost):
     """The process that hosted this machine's node ended before it answered; the next query uses its successor."""
 
 
@@ -102,7 +107,7 @@ class ErrorWrapper(DatabaseErrorWrapper):
     def __exit__(
         self, exc_type: type[BaseException] | None, exc_value: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if exc_type is None:
+        if exc_type is None or issubclass(exc_type, Error):  # an inner wrapper has already translated it
             return
         django_class = DJANGO_CLASS.get(exc_type)
         if django_class is None or exc_value is None:

@@ -22,7 +22,8 @@
             ├── ProgrammingError
             └── NotSupportedError
 
-This module imports nothing, so that every layer may raise what a caller can catch.
+This module imports nothing, so that every layer may raise what a caller can catch. The ORM raises the classes of
+``django.db`` and :mod:`~.errors` instead. The latter inherit from the eight subclasses of OperationalError above.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class NotSupportedError(DatabaseError):
 
 
 class Unavailable(OperationalError):
-    """The group could not accept the request before its deadline, and has certainly not executed it.
+    """The cluster could not accept the request before its deadline, and has certainly not executed it.
 
     ================  ====================================================================================
     ``reason``
@@ -110,7 +111,7 @@ class Unavailable(OperationalError):
     ``"full"``        too few voters have room on their disks; the message names them
     ``"stuck"``       this node cannot apply what is committed, and keeps trying; the message has the reason
     ``"failed"``      this node stopped itself; the message has the reason
-    ``"suspect"``     its content differs from the group's, or may differ: it serves no reads either
+    ``"suspect"``     its content differs from the cluster's, or may differ: it serves no reads either
     ================  ====================================================================================
     """
 
@@ -136,18 +137,18 @@ class CommitOutcomeUnknown(OperationalError):
 
 
 class WriteAborted(OperationalError):
-    """No member could apply the write, so the group aborted it. Nothing of it is kept; the message has the cause.
+    """No member could apply the write, so the cluster aborted it. Nothing of it is kept; the message has the cause.
 
     Do not retry it unchanged: each attempt holds up all other writes.
     """
 
 
 class LockTimeout(OperationalError):
-    """Another process had the lock for as long as it was waited for."""
+    """Another process held the lock for longer than ``wait``."""
 
 
 class LockLost(OperationalError):
-    """The lock is not held any more; what was to be written under it was not committed."""
+    """The lock is no longer held, and the writes that needed it were not committed."""
 
 
 class HostLost(OperationalError):

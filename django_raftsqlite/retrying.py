@@ -17,10 +17,11 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
-from .errors import CommitOutcomeUnknown, TransactionConflict
+from .errors import TransactionConflict
+from .exceptions import CommitOutcomeUnknown
 from .gateway.connections import in_test_transaction
 
-__all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Attempt", "Errors", "F", "note_commit", "retry"]
+__all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Attempt", "Errors", "note_commit", "retry"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 Errors = type[BaseException] | tuple[type[BaseException], ...]
