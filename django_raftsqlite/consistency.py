@@ -16,7 +16,7 @@ from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
 from .node.api import NodeConfig
 from .retrying import note_commit
 
-__all__ = ["LEVELS", "AliasUsage", "F", "UserSession", "before_read", "reads", "used_databases", "user_session"]
+__all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 

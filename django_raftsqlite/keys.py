@@ -39,7 +39,6 @@ __all__ = [
     "LONGEST_TTL",
     "Entry",
     "Namespace",
-    "T",
     "from_json",
     "to_json",
 ]

@@ -29,7 +29,7 @@ from .gateway.connections import (
 )
 from .transactions import concurrent as concurrent_atomic
 
-__all__ = ["SHORTEST_LEASE", "F", "Held", "T", "lock"]
+__all__ = ["SHORTEST_LEASE", "Held", "lock"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")

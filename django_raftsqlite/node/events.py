@@ -84,6 +84,9 @@ class Events:
                     thread.start()
                     self._thread = thread
 
+    tell = emit
+    """The name of :meth:`emit` until 0.2.0."""
+
     def close(self, timeout: float) -> None:
         """Accept no more events, and wait up to ``timeout`` seconds for the delivery of queued ones. Idempotent."""
         with self._mutex:
