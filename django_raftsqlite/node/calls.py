@@ -25,9 +25,11 @@ from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
 from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
-from .cluster.leader_client import LeaderClient, PendingItem, RequestRefused
+from .cluster.health import RequestRefused
+from .cluster.leader_client import LeaderClient, PendingItem
 from .cluster.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
 from .cluster.member_changes import MemberChange, MemberChangeSender
+from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .cluster.receipts import Receipts
 from .cluster.staleness import REFRESH_SHARE
@@ -75,6 +77,7 @@ class Calls:
     view: RaftView
     _driver: RaftDriver
     _leader_client: LeaderClient
+    _member_reports: MemberReports
     _applier: Applier
     _applied: Applied
     _aborts: Aborts
@@ -195,7 +198,7 @@ class Calls:
         if settlement is None and attempt.sent == 0:
             raise self._unavailable(NOT_SENT)
         why = settlement or self._applier.stuck or "no answer in time"
-        raise unknown(why, self._busy.anywhere(), self._leader_client.lacking())
+        raise unknown(why, self._busy.anywhere(), self._member_reports.lacking())
 
     def _left_for(self, attempt: PendingRequest) -> float:
         """Return the seconds left to wait for a request, with extra time if the cluster is about to abort it."""
@@ -549,4 +552,6 @@ class Calls:
     def _unavailable(self, what: str) -> Unavailable:
         if self._applier.stuck is not None:
             return stuck(self._applier.stuck)
-        return unavailable(what, self.view, self.config.address, self._busy.anywhere(), self._leader_client.lacking())
+        return unavailable(
+            what, self.view, self.config.address, self._busy.anywhere(), self._member_reports.lacking()
+        )

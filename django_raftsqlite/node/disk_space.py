@@ -19,7 +19,7 @@ from ..sqlite.replay.parts import PART_BYTES, decode_part, decode_parted
 
 if TYPE_CHECKING:
     from .apply.applier import Applier
-    from .cluster.leader_client import LeaderClient
+    from .cluster.member_reports import MemberReports
     from .log.retention import Upkeep
 
 MIB = 1024 * 1024
@@ -123,14 +123,14 @@ class DiskSpace:
         file: DatabaseFile,
         *,
         driver: RaftDriver,
-        leader_client: LeaderClient,
+        member_reports: MemberReports,
         applier: Applier,
         upkeep: Upkeep,
     ) -> None:
         self._address = address
         self._file = file
         self._driver = driver
-        self._leader_client = leader_client
+        self._member_reports = member_reports
         self._applier = applier
         self._upkeep = upkeep
         self._entry, self._total = applier.applied.index, 0
@@ -164,7 +164,7 @@ class DiskSpace:
             self._upkeep.limit_log(self._log_limit)
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
                 self._announced = report
-                self._leader_client.report_soon()
+                self._member_reports.report_soon()
         active = own is not None and own.margin < AMPLE_BYTES and report["index"] < self._entry
         if not self._measuring and now - self._measured >= (MEASURE_TIGHT_SECONDS if active else MEASURE_SECONDS):
             self._measuring, self._measured = True, now
@@ -227,7 +227,7 @@ class DiskSpace:
 
     def _reports(self) -> dict[str, Space]:
         """Return the recent disk space reports of this node and of the reachable members, by address."""
-        peers, since = self._leader_client.peers, monotonic() - LATE_REPORT_SECONDS
+        peers, since = self._member_reports.latest, monotonic() - LATE_REPORT_SECONDS
         recent = [peer for peer in self._driver.view.connected if peer in peers and peers[peer]["heard"] > since]
         reports = {peer: peers[peer].get("space") or {} for peer in recent}
         return {**reports, self._address: self.report}

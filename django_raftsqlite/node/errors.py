@@ -18,8 +18,8 @@ from ..raft.config import RaftView
 from ..sqlite.entry import Outcome, Status
 from ..sqlite.errors import StatementError
 from .api import Ended, LeaseLost
+from .cluster.health import RequestRefused
 from .cluster.leader import waits_for_copies
-from .cluster.leader_client import RequestRefused
 from .cluster.lease import TurnDenied
 from .integrity.suspect import unavailable as suspect
 

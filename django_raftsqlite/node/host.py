@@ -35,11 +35,13 @@ from .apply.stuck import Stuck
 from .calls import Calls
 from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
+from .cluster.health import Health
 from .cluster.leader_client import LeaderClient, PendingItem
 from .cluster.lease import LeaseQueue, Turn
 from .cluster.member_changes import PREFIX as MEMBERS
 from .cluster.member_changes import MemberChangeSender
 from .cluster.member_lookup import MemberLookup
+from .cluster.member_reports import REPORT, MemberReports
 from .cluster.overdue_locks import OverdueLocks
 from .cluster.preference import Preference, promotable
 from .cluster.receipts import PREFIX as RECEIPTS
@@ -60,7 +62,7 @@ from .log.archive_fetch import PREFIX as MISSING
 from .log.archive_fetch import EntryFetcher
 from .log.retention import PREFIX as SNAPSHOTS
 from .log.retention import Upkeep
-from .messages import Message
+from .messages import MemberReport, Message
 from .protocol import Protocol
 from .serving import Serving
 from .start import members_file
@@ -108,7 +110,7 @@ class _Tick(NamedTuple):
     """The state at the start of a tick: this member's view of the cluster, and the other members' recent reports."""
 
     view: RaftView
-    reports: Mapping[str, Message]
+    reports: Mapping[str, MemberReport]
 
 
 class _Part(NamedTuple):
@@ -194,6 +196,8 @@ class HostedNode(Calls):
         )
         self._log_time = LogTime(lambda: machine.time)
         self._clock_file = ClockFile(config, self._log_time, driver)
+        self._health = Health()
+        self._member_reports = reports = MemberReports(address, self, driver, self._health, self._measures.clocks)
         self._leader_client = leader_client = LeaderClient(
             address,
             self,
@@ -204,8 +208,9 @@ class HostedNode(Calls):
             applied=self._applied,
             log_time=self._log_time,
             deadline_clock=self._deadline_clock,
-            clocks=self._measures.clocks,
+            health=self._health,
         )
+        leader = leader_client.leader
         self._serving = Serving(
             config,
             driver,
@@ -213,34 +218,42 @@ class HostedNode(Calls):
             applier,
             self._note,
             host=self,
+            health=self._health,
             clock=self._deadline_clock,
             unavailable=self._unavailable,
             takes_over=bool(backends and backends.may_read),
         )
         self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
-        self._protocol = Protocol(address, config.protocols, self, driver, leader_client)
+        self._protocol = Protocol(address, config.protocols, self, driver, reports, leader=leader)
         self._receipts = Receipts(driver, self._applied)
         self._member_lookup = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
-        self._preference = Preference(config, driver.transfer, leader_client.announce, self._member_lookup)
+        self._preference = Preference(config, driver.transfer, reports.announce, self._member_lookup)
         self._member_changes = MemberChangeSender(address, driver, self._preference.pause)
-        self._end_requests = EndRequests(address, self._transactions, driver, leader_client)
+        self._end_requests = EndRequests(address, self._transactions, driver, reports)
         self._aborts = Aborts(
-            config, driver, leader_client, applier, complete=lambda: self._note.complete, report=self.progress
+            config, driver, reports, applier, complete=lambda: self._note.complete, report=self.progress
         )
-        self._busy = Busy(self, applier, leader_client)
-        self._entry_fetcher = EntryFetcher(address, driver, leader_client)
+        self._busy = Busy(self, applier, reports, leader=leader)
+        self._entry_fetcher = EntryFetcher(address, driver, reports)
         self._archiver = (
             None
             if config.archive is None
-            else Archiver(config.archive, driver, leader_client, applier, self._entry_fetcher, name=name)
+            else Archiver(config.archive, driver, reports, applier, self._entry_fetcher, leader=leader, name=name)
         )
         self._upkeep = Upkeep(
-            config, self, driver, leader_client, applier, file_health=self._file_health, archiver=self._archiver
+            config,
+            self,
+            driver,
+            reports,
+            applier,
+            leader=leader,
+            file_health=self._file_health,
+            archiver=self._archiver,
         )
         self._disk_space = DiskSpace(
-            address, machine.file, driver=driver, leader_client=leader_client, applier=applier, upkeep=self._upkeep
+            address, machine.file, driver=driver, member_reports=reports, applier=applier, upkeep=self._upkeep
         )
-        leader_client.leader.disk_space_refusal = self._disk_space.refusal
+        leader.disk_space_refusal = self._disk_space.refusal
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, file_health=self._file_health)
         self._verification = Verification(address, self, driver, machine, name=name)
         self._startup_comparison = StartupComparison(
@@ -249,8 +262,9 @@ class HostedNode(Calls):
         self._report = Report(
             config,
             driver,
-            leader_client,
+            reports,
             applier,
+            leader=leader,
             lease_queue=self._lease_queue,
             transactions=self._transactions,
             upkeep=self._upkeep,
@@ -290,6 +304,7 @@ class HostedNode(Calls):
             _Part(lambda tick: self._aborts.tick(tick.view)),
             _Part(lambda _: self._disk_space.tick()),
             _Part(lambda _: self._leader_client.tick(), "", self._on_leader_client_message),
+            _Part(lambda _: self._member_reports.tick(), REPORT, self._on_report),
             _Part(None, RECEIPTS, self._receipts.on_message),
             _Part(lambda tick: self._serving.tick(tick.view)),
             _Part(self._tick_telemetry),
@@ -335,7 +350,7 @@ class HostedNode(Calls):
             ) from error
         self._file_health.belongs(self._driver.removed)
         if self.suspect is not None:
-            self._driver.call(self._leader_client.distrust, self.suspect)
+            self._driver.call(self._health.distrust, self.suspect)
         elif self._driver.mismatch is not None:
             self._file_health.distrust(self._driver.mismatch)
         self._upkeep.start()
@@ -353,7 +368,7 @@ class HostedNode(Calls):
             return
         self._closing = True
         self._attempts.stop()
-        self._driver.call(self._leader_client.stop, f"process {os.getpid()} no longer hosts this node")
+        self._driver.call(self._health.stop, f"process {os.getpid()} no longer hosts this node")
         self._upkeep.stop()
         if self._archiver is not None:
             self._archiver.close()
@@ -398,9 +413,11 @@ class HostedNode(Calls):
     def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
         return self._agreement.compare(here, there)
 
-    def progress(self) -> Message:
-        shared = {"log_time": self._log_time.now()} if self.protocol_used >= SHARED_CLOCK_SINCE else {}
-        return {**self._report.progress(), **shared}
+    def progress(self) -> MemberReport:
+        report = self._report.progress()
+        if self.protocol_used >= SHARED_CLOCK_SINCE:
+            report["log_time"] = self._log_time.now()
+        return report
 
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY_SINCE:
@@ -443,12 +460,15 @@ class HostedNode(Calls):
             check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
             if not message.get("budget", 0.0) >= 0:  # written this way to reject NaN too
                 raise ValueError("the time limit of a request must not be negative")
-        elif kind == "node.progress" and is_log_time(reached := message.get("log_time")):
-            self._log_time.advance(reached)
         self._leader_client.on_message(peer, message)
-        if kind == "node.progress" and message.get("paused"):
-            self._preference.adopt_pause(message["paused"])
-        if kind == "node.progress" and any(map(message.get, ("paused", "stuck", "suspect"))):
+
+    def _on_report(self, peer: str, message: Message) -> None:
+        if is_log_time(reached := message.get("log_time")):
+            self._log_time.advance(reached)
+        report = self._member_reports.receive(peer, message)
+        if paused := report.get("paused"):
+            self._preference.adopt_pause(paused)
+        if paused or report.get("stuck") or report.get("suspect"):
             self._update_successors()  # before the next tick, because this node may be about to lead
 
     def on_view(self, view: RaftView) -> None:
@@ -463,6 +483,7 @@ class HostedNode(Calls):
             self._schedule_tick(TICK_SECONDS)
         self._measures.on_view(view)
         self._serving.on_view(view)
+        self._member_reports.on_view(view)
         self._leader_client.on_view(view)
 
     def _note_members(self, view: RaftView) -> None:
@@ -481,7 +502,7 @@ class HostedNode(Calls):
             self._file_health.restored()
             self._note.compared()
             self._verification.forget()
-            self._leader_client.trust()
+            self._health.trust()
         elif self.suspect is not None:  # the node became suspect during the installation
             self._driver.halt()
         self._leader_client.resend_requests()
@@ -508,7 +529,7 @@ class HostedNode(Calls):
         return waits or lease_queue.holder is not None or lease_queue.wanted
 
     def _tick(self) -> None:
-        tick = _Tick(self._driver.view, self._leader_client.reports())
+        tick = _Tick(self._driver.view, self._member_reports.recent())
         for work in self._ticks:
             work(tick)
 
@@ -520,7 +541,7 @@ class HostedNode(Calls):
     def _tick_telemetry(self, tick: _Tick) -> None:
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
-        own = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
+        own: MemberReport = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
     def _tick_lease(self, tick: _Tick) -> None:
@@ -552,8 +573,8 @@ class HostedNode(Calls):
                 self._leader_client.leader.expire_parts()
 
     def _update_successors(self) -> None:
-        sound = self.suspect is None and self._leader_client.stuck is None
-        self._driver.prefer(self._preference.successors(self._leader_client.willing(), sound=sound))
+        sound = self.suspect is None and self._health.stuck is None
+        self._driver.prefer(self._preference.successors(self._member_reports.willing(), sound=sound))
 
     def _decline_to_lead(self) -> None:
         """Report to the members that this node cannot apply entries, and then hand leadership over.
@@ -561,7 +582,7 @@ class HostedNode(Calls):
         Without the report, the other members would hand leadership back.
         """
         if not self._closing:
-            self._leader_client.announce()
+            self._member_reports.announce()
             self._update_successors()
 
     def _revoke_idle_turn(self, now: float) -> None:
@@ -587,7 +608,7 @@ class HostedNode(Calls):
             extra = {"raft_event": "node_stuck", "raft_node": address}
             logger.error("node %s is stuck, and keeps retrying: %s", address, stuck, extra=extra)
         reason, index = (None, 0) if stuck is None else (str(stuck), stuck.index)
-        self._driver.call(self._leader_client.set_stuck, reason, index)
+        self._driver.call(self._health.set_stuck, reason, index)
         if stuck is not None and stuck.tries == 1:
             self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.set_stuck, index)
@@ -664,7 +685,7 @@ class HostedNode(Calls):
                 reason,
                 extra={"raft_event": "node_failed", "raft_node": self.config.address},
             )
-            self._driver.call(self._leader_client.fail, reason)
+            self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
             if self._backends is not None and waits_for_room(reason):
                 self._backends.reopener.schedule()
@@ -677,6 +698,6 @@ class HostedNode(Calls):
         self._applier.halt()
 
     def on_suspect(self, reason: str) -> None:
-        self._driver.call(self._leader_client.distrust, reason)
+        self._driver.call(self._health.distrust, reason)
         self._driver.call(self._decline_to_lead)
         self._driver.call(self._driver.halt)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict
 
 from ..raft.config import RaftView
 from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 from ..sqlite.replay.aborts import Abort
+from .status_types import ApplyingStatus
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
@@ -17,6 +18,59 @@ if TYPE_CHECKING:
 
 Message = dict[str, Any]
 Outcomes = list[tuple[RequestId, Outcome]]
+
+
+class MemberReport(TypedDict, total=False):
+    """The state that a member sends to the other members twice a second.
+
+    Every key is optional, because an older release sends fewer keys, and ignores those that it does not know.
+    """
+
+    # The database
+    applied: int
+    version: int
+    digest: str
+    state: Sequence[Any]  # a log index, and the digest at that index
+    verified: dict[str, Any] | None  # the result of the latest verification
+    log_time: int
+
+    # Problems, each with its explanation
+    failed: str | None
+    suspect: str | None
+    stuck: str | None
+    touched: str | None  # another program had the file open
+    abort: Sequence[Any] | None  # the fields of a BlockedEntry
+
+    # Work in progress
+    applying: ApplyingStatus | None
+    turn: str | None  # the description of the transaction that has the turn
+    transactions: list[tuple[Any, ...]]
+
+    # Copies, backups and disks
+    wants: int | None  # the lowest log index of a copy that the member requests
+    receiving: dict[str, Any] | None
+    lacking: list[str]  # from the leader: the members that need a copy before any entry can be committed
+    archive: dict[str, Any] | None
+    backup: Any
+    log_bytes: int
+    space: dict[str, int]
+
+    # The choice of a leader
+    reluctant: bool
+    short_lived: bool
+    priority: int
+    zone: str
+    paused: float | None  # the seconds for which priorities remain paused
+    reaches: list[str]
+
+    # Versions
+    speaks: int  # the newest protocol version that the member supports
+    package: str
+    sqlite: str
+
+    # Added by the receiver: its monotonic time and its commit index when the report arrived
+    heard: float
+    commit: int
 
 
 class RaftPort(Protocol):
@@ -104,7 +158,7 @@ class Host(Protocol):
 
     # The loop thread
 
-    def progress(self) -> Message:
+    def progress(self) -> MemberReport:
         """Return the report that this node regularly sends to the other members."""
 
     def may_propose(self) -> bool:

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
 from ..raft.config import RaftView
-from .messages import Host, Message, RaftPort
+from .messages import Host, MemberReport, RaftPort
 
 if TYPE_CHECKING:
-    from .cluster.leader_client import LeaderClient
+    from .cluster.leader import Leader
+    from .cluster.member_reports import MemberReports
 
 
 class Protocol:
@@ -27,11 +28,19 @@ class Protocol:
     """
 
     def __init__(
-        self, address: str, supported: tuple[int, int], host: Host, raft: RaftPort, leader_client: LeaderClient
+        self,
+        address: str,
+        supported: tuple[int, int],
+        host: Host,
+        raft: RaftPort,
+        member_reports: MemberReports,
+        *,
+        leader: Leader,
     ) -> None:
         self._host = host
         self._raft = raft
-        self._leader_client = leader_client
+        self._member_reports = member_reports
+        self._leader = leader
         self.supported = supported
         self._address = address
         self._raised: tuple[int, int] | None = None
@@ -48,7 +57,7 @@ class Protocol:
         wanted = self._common()
         if wanted > self.used and self._raised != (view.term, wanted):
             self._raised = view.term, wanted
-            self._leader_client.leader.use_protocol(wanted, lambda: self._confirm(wanted))
+            self._leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _common(self) -> int:
         """Return the newest version that all members support, or 0 while a member's report is missing."""
@@ -88,7 +97,7 @@ class Protocol:
         }
 
     def _supported_by_members(self) -> dict[str, int | None]:
-        reports = self._leader_client.reports()
+        reports = self._member_reports.recent()
         return {
             member: self.supported[1] if member == self._address else _newest(reports.get(member))
             for member in self._raft.view.members.by_address
@@ -103,5 +112,5 @@ def describe_blockers(lacking: Mapping[str, int | None]) -> list[str]:
     ]
 
 
-def _newest(progress: Message | None) -> int | None:
+def _newest(progress: MemberReport | None) -> int | None:
     return None if progress is None else int(progress.get("speaks", OLDEST))

@@ -11,6 +11,7 @@ from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from .api import Availability, NodeConfig
 from .apply.applier import Applier
+from .cluster.health import Health
 from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
@@ -65,6 +66,7 @@ class Serving:
         note: FileNote,
         *,
         host: Host,
+        health: Health,
         clock: DeadlineClock,
         unavailable: Callable[[str], Unavailable],
         takes_over: bool,
@@ -72,6 +74,7 @@ class Serving:
         self._config = config
         self._driver = driver
         self._leader_client = leader_client
+        self._health = health
         self._applier = applier
         self._note = note
         self._host = host
@@ -131,7 +134,7 @@ class Serving:
         Unlike :meth:`countdown`, this notices a leader that is still connected but has stopped sending.
         """
         view = self._driver.view
-        if self._cannot_apply() or self._leader_client.suspect is not None or self.seconds_for_leader(0.0) <= 0:
+        if self._cannot_apply() or self._health.suspect is not None or self.seconds_for_leader(0.0) <= 0:
             return "down"
         heard = self._outage is None and not self._driver.leader_silent
         if view.role == "leader":
@@ -169,7 +172,7 @@ class Serving:
     def require_leader(self, what: str, timeout: float) -> None:
         """Raise Unavailable with the text ``what`` if the node has had no leader for too long to keep waiting."""
         if (
-            self.seconds_for_leader(timeout) <= 0 and self._leader_client.suspect is None
+            self.seconds_for_leader(timeout) <= 0 and self._health.suspect is None
         ):  # a suspect node raises a different error
             raise self._unavailable(what)
 

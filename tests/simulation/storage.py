@@ -120,7 +120,7 @@ class Storage:
         assert machine.host is not None and machine.host._archiver is not None
         archived = machine.host._archiver.archived
         assert archived is not None
-        reach = machine.host._leader_client.reports()
+        reach = machine.host._member_reports.recent()
         self._world.note(f"{machine.address} says that the archive lacks {archived + 1} to {gap - 1}")
         for other in self._simulation.there:
             if other.host is None or other.replica is None or other.address not in reach or other.host.failed:

@@ -4,7 +4,8 @@ The path of a write:
 
 - ``lease`` queues this node's transactions for the write lease.
 - ``groupcommit`` delays COMMITs briefly, so that several share a log entry.
-- ``leader_client`` sends requests, lease claims and read barriers to the leader, and exchanges the members' reports.
+- ``leader_client`` sends requests, lease claims and read barriers to the leader.
+- ``health`` records whether this node refuses requests, and why.
 - ``leader`` proposes log entries and grants the lease while this node leads.
 - ``sequencer`` decides, for the leader, the order of writes and of lease claims.
 - ``responsiveness`` decides, for the leader, whether a member is too slow to get or keep the lease.
@@ -20,6 +21,7 @@ Reads, locks and transactions:
 Membership and leadership:
 
 - ``member_changes`` sends requests to add or remove a member, or to transfer the leadership, to the leader.
+- ``member_reports`` sends this node's report, and keeps the other members' reports.
 - ``member_lookup`` discovers the members when the settings name none.
 - ``preference`` hands the leadership to the preferred voter, and finds the zones that the majority depends on.
 """

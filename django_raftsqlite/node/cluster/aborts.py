@@ -16,13 +16,13 @@ from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
 from ...sqlite.replay.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
-from ..messages import Message
+from ..messages import MemberReport
 from ..status_types import AbortedStatus, UndecidedStatus
 
 if TYPE_CHECKING:
     from ..api import NodeConfig
     from ..apply.applier import Applier
-    from .leader_client import LeaderClient
+    from .member_reports import MemberReports
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -47,8 +47,6 @@ NO_REQUEST, HELD = -1, -2
 ``NO_REQUEST`` means that no particular request is the cause. ``HELD`` means that the member has not failed, but
 deliberately leaves the entry unapplied until a proposed abort is decided.
 """
-KEY = "abort"
-"""The key under which a member's report holds a :class:`BlockedEntry`."""
 
 
 class BlockedEntry(NamedTuple):
@@ -83,16 +81,16 @@ class Awaited(Enum):
     EARLIER = "stuck at an earlier entry; if it runs an older release, upgrade it"
 
 
-def blocked_entry_in(report: Message) -> BlockedEntry | None:
+def blocked_entry_in(report: MemberReport) -> BlockedEntry | None:
     """Return the part of a member's report that describes an entry which the member cannot apply, or None.
 
     Raises ValueError if that part is malformed.
     """
-    fields = report.get(KEY)
+    fields = report.get("abort")
     if fields is None:
         return None
     if [type(each) for each in fields] != [bytes, int, int, str, str, bool, int, str]:
-        raise ValueError(f"{KEY} has other types")
+        raise ValueError("abort has other types")
     blocked = BlockedEntry(*fields)
     Cause(blocked.cause)
     return blocked
@@ -113,16 +111,16 @@ class Aborts:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        leader_client: LeaderClient,
+        member_reports: MemberReports,
         applier: Applier,
         *,
         complete: Callable[[], bool],
-        report: Callable[[], Message],
+        report: Callable[[], MemberReport],
     ) -> None:
         self._address = config.address
         self._budget = config.timeout + config.apply_timeout
         self._driver = driver
-        self._leader_client = leader_client
+        self._member_reports = member_reports
         self._applier = applier
         self._complete = complete
         self._report = report
@@ -154,7 +152,7 @@ class Aborts:
         self._count_time()
         before, self.blocked_entry = self.blocked_entry, self._update_blocked_entry(view)
         if self.blocked_entry != before:
-            self._leader_client.report_soon()
+            self._member_reports.report_soon()
         if view.role == "leader" and view.established:
             self._lead(view)
         self._count_later_writes(view)
@@ -226,7 +224,7 @@ class Aborts:
         counts only from the leader, which may reach members that this node cannot. Otherwise two lagging members
         would repeat each other's report forever.
         """
-        blocked_entries = _blocked_entries(_sound(self._leader_client.reports()))
+        blocked_entries = _blocked_entries(_sound(self._member_reports.recent()))
         blamed = [
             each.entry for member, each in blocked_entries.items() if each.position >= 0 or member == view.leader
         ]
@@ -263,7 +261,7 @@ class Aborts:
         if (
             not proposals
             and self.blocked_entry is None
-            and all(t.get(KEY) is None for t in self._leader_client.reports().values())
+            and all(t.get("abort") is None for t in self._member_reports.recent().values())
         ):
             return
         reports = self._reports()
@@ -276,11 +274,11 @@ class Aborts:
             if abort is not None:
                 self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
 
-    def _reports(self) -> dict[str, Message]:
+    def _reports(self) -> dict[str, MemberReport]:
         """Return the latest reports of the reachable members, including this one, that are not suspect or failed."""
-        return _sound({**self._leader_client.reports(), self._address: self._report()})
+        return _sound({**self._member_reports.recent(), self._address: self._report()})
 
-    def _due(self, view: RaftView, reports: Mapping[str, Message]) -> Abort | None:
+    def _due(self, view: RaftView, reports: Mapping[str, MemberReport]) -> Abort | None:
         """Return the abort that the leader should propose now, or None.
 
         An abort is due if no member can apply an entry, or if an operator has ordered it. The members may fail at
@@ -303,7 +301,7 @@ class Aborts:
                 return Abort(entry, position, Cause(blocked.cause), blocked.reason, blocked.operator)
         return None
 
-    def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, Message]) -> Step | None:
+    def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, MemberReport]) -> Step | None:
         """Decide whether a proposed abort is carried or withdrawn. Return None to wait for more members' promises."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
@@ -326,12 +324,12 @@ class Aborts:
             silent, late = set(awaited), Step.WITHDRAWN
         else:
             return Step.WITHDRAWN
-        at_work = all((reports[member].get("applying") or {}).get("index") == entry for member in silent)
+        at_work = all((work := reports[member].get("applying")) and work.get("index") == entry for member in silent)
         if self._waits[0] != proposal.index or at_work:
             self._waits = proposal.index, now
         return late if now - self._waits[1] > PROMISE_TIMEOUT_SECONDS else None
 
-    def _awaited(self, entry: int, reports: Mapping[str, Message], proposal: int = 0) -> dict[str, Awaited]:
+    def _awaited(self, entry: int, reports: Mapping[str, MemberReport], proposal: int = 0) -> dict[str, Awaited]:
         """Return the members that the cluster must still wait for before aborting a request in ``entry``, and why.
 
         Every node that has been a member since the entry must be sure that it has never applied the entry. Before an
@@ -439,24 +437,24 @@ def _all_counted(later: LaterWrites, view: RaftView) -> bool:
     return view.leader is not None and later.term == view.term and later.index >= view.commit_index
 
 
-def _sound(reports: Mapping[str, Message]) -> dict[str, Message]:
+def _sound(reports: Mapping[str, MemberReport]) -> dict[str, MemberReport]:
     return {
         member: report for member, report in reports.items() if not (report.get("suspect") or report.get("failed"))
     }
 
 
-def _blocked_entries(reports: Mapping[str, Message]) -> dict[str, BlockedEntry]:
+def _blocked_entries(reports: Mapping[str, MemberReport]) -> dict[str, BlockedEntry]:
     return {
         member: blocked for member, report in reports.items() if (blocked := blocked_entry_in(report)) is not None
     }
 
 
-def _members_that_applied(entry: int, reports: Mapping[str, Message]) -> set[str]:
+def _members_that_applied(entry: int, reports: Mapping[str, MemberReport]) -> set[str]:
     """Return the members that have applied an entry."""
     return {member for member, report in reports.items() if (report.get("applied") or 0) >= entry}
 
 
-def _older(reports: Mapping[str, Message]) -> set[str]:
+def _older(reports: Mapping[str, MemberReport]) -> set[str]:
     """Return the members whose release is too old for aborts, and would treat an abort's log entry as empty."""
     return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < MOTIONS_SINCE}
 

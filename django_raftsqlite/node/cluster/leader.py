@@ -14,6 +14,7 @@ from ...raft.config import RaftView
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..messages import Host, Message, RaftPort
 from ..telemetry.clocks import DeadlineClock, LogTime
+from .health import Health
 from .responsiveness import Responsiveness
 from .sequencer import LOCK_TICK, Lease, Refusal, Sequencer, Write
 
@@ -48,7 +49,7 @@ class Leader:
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``stopped`` means that no more entries are proposed.
-    - ``stuck``, when set, suspends proposals until this node can apply the next entry or another node leads.
+    - ``health`` suspends proposals while this node is stuck.
     - ``disk_space_refusal`` returns the reason why there is no disk space for an item: see
       :meth:`~..disk_space.DiskSpace.refusal`.
 
@@ -60,6 +61,7 @@ class Leader:
         host: Host,
         raft: RaftPort,
         leader_client: LeaderClient,
+        health: Health,
         *,
         lease_timeout: float | None,
         deadline_clock: DeadlineClock,
@@ -80,7 +82,7 @@ class Leader:
         self.sequencer = Sequencer()
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
-        self.stuck: str | None = None
+        self._health = health
         self.disk_space_refusal: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
         self._arrived = False
         self._confirm_protocol: Callable[[], bool] = lambda: True
@@ -156,8 +158,8 @@ class Leader:
         lacking = self._raft.view.awaits_copies  # awaits_copies changes without a call of on_view
         if lacking:
             return waits_for_copies(lacking)
-        if self.stuck is not None:
-            return f"the leader is stuck: {self.stuck}"
+        if self._health.stuck is not None:
+            return f"the leader is stuck: {self._health.stuck}"
         return None if self.view.established else "the leader has not committed the first entry of its term yet"
 
     def stop(self) -> None:
@@ -240,7 +242,7 @@ class Leader:
             return
         waits = bool(self._awaited_members) and monotonic() < self._wait_until
         self.sequencer.pass_over(self._lags)
-        while not self._in_flight and self.stuck is None and self._host.may_propose():
+        while not self._in_flight and self._health.stuck is None and self._host.may_propose():
             batch, solo = self.sequencer.next_batch(commits_alone=waits)
             if not batch:
                 break

@@ -7,9 +7,9 @@ Everything here runs on the node's loop thread.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from ...common.clock import monotonic
 from ...common.protocols import HELD_SINCE
@@ -17,31 +17,15 @@ from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ..messages import Host, Message, RaftPort
 from ..requests import PendingRequest, Requests
-from ..telemetry.clocks import Clocks, DeadlineClock, LogTime
+from ..telemetry.clocks import DeadlineClock, LogTime
 from ..threads import Applied, Latch
-from .aborts import blocked_entry_in
+from .health import Health, RequestRefused
 from .leader import Leader
 from .staleness import Staleness
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-REPORT_INTERVAL_SECONDS = 0.5
 RESEND_INTERVAL_SECONDS = 1.0
-
-
-class RequestRefused(Exception):
-    """The refusal of a request, by the leader or by this node. ``reason`` is one of the following.
-
-    - "locked", "slow", "full", "conflict" or "revoked": the leader refused, and the request is certainly not in the
-      log.
-    - "stuck": this node refused the request before sending.
-    - "failed", "suspect" or "stopped": this node refused the request, which may already have been sent and may
-      therefore be in the log.
-    """
-
-    def __init__(self, reason: str, text: str) -> None:
-        super().__init__(text)
-        self.reason = reason
 
 
 class PendingItem(Latch[bool | RequestRefused]):
@@ -139,7 +123,7 @@ class LeaderClient:
         applied: Applied,
         log_time: LogTime,
         deadline_clock: DeadlineClock,
-        clocks: Clocks,
+        health: Health,
     ) -> None:
         self._host = host
         self._applied = applied
@@ -149,28 +133,20 @@ class LeaderClient:
         self._requests = requests
         self._lease = lease
         self.staleness = Staleness(applied)
-        self.clocks = clocks
+        self._health = health
+        health.on_refusal = self._refuse_pending
         self._openings: list[PendingItem] = []
         self._claim: LeaseClaim | None = None
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
         self._barrier_number = self._barrier_session = 0
-        self._leader_arriving = False
-        self._lacking: Collection[str] = ()
-        self._reported_at = 0.0
         self._resent = 0.0
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.leader = Leader(
-            host, raft, self, lease_timeout=lease_timeout, deadline_clock=deadline_clock, log_time=log_time
+            host, raft, self, health, lease_timeout=lease_timeout, deadline_clock=deadline_clock, log_time=log_time
         )
-        self.peers: dict[str, Message] = {}
-        self.failed: str | None = None
-        self.suspect: str | None = None
-        self.stuck: str | None = None
-        self._stuck_at = 0
-        self._stopped: str | None = None
         self._handlers: dict[str, Callable[[str, Message], None]] = {
             "node.submit": self.leader.on_submit,
             "node.lease": self.leader.on_lease,
@@ -184,14 +160,13 @@ class LeaderClient:
             "node.held": self._on_held,
             "node.barrier": self.leader.on_barrier,
             "node.barrier_ok": self._on_barrier_ok,
-            "node.progress": self._on_progress,
         }
 
     # This node's requests ---------------------------------------------------------------------------------
 
     def submit(self, *attempts: PendingRequest) -> None:
         """Send requests to the leader. Each is resent until the outcome is known or the author stops waiting."""
-        refused = self._ended()
+        refused = self._health.refusal()
         for attempt in attempts:
             if refused is not None and not (refused.reason == "stuck" and attempt.sent):
                 self._requests.refuse(attempt, refused)
@@ -205,7 +180,7 @@ class LeaderClient:
 
         The item is resent until this node has applied it (:meth:`origin_opened`) or its deadline passes.
         """
-        refused = self._ended()
+        refused = self._health.refusal()
         if refused is not None:
             opening.set(refused)
             return
@@ -225,7 +200,7 @@ class LeaderClient:
 
     def claim(self, claim: bytes, who: str, *, nowait: bool) -> None:
         """Request the write lease from the leader."""
-        refused = self._ended()
+        refused = self._health.refusal()
         if refused is not None:
             self._lease.refused(claim, refused.reason, str(refused))
             return
@@ -284,63 +259,10 @@ class LeaderClient:
             if done in barriers:
                 barriers.remove(done)
 
-    def fail(self, reason: str) -> None:
-        """Refuse all pending and future requests, because this node has failed."""
-        self.failed = reason
-        self._end_all("failed", reason)
-        self.leader.stop()
-
-    def distrust(self, reason: str) -> None:
-        """Refuse all pending and new requests, because this node's database file may have the wrong content.
-
-        The refusal lasts until :meth:`trust` is called. The node may continue to lead.
-        """
-        self.suspect = reason
-        self._abandon_claim()
-        self._end_all("suspect", reason)
-
-    def trust(self) -> None:
-        """Accept requests again, because this node's file has been replaced by a healthy member's copy."""
-        self.suspect = None
-
-    def set_stuck(self, reason: str | None, index: int = 0) -> None:
-        """Record that this node cannot apply the entry ``index``, or, if ``reason`` is None, that it has recovered.
-
-        A stuck node refuses new requests, and also those pending requests that were certainly never sent. A request
-        that was already sent may be in the log, and so may keep waiting until the node recovers.
-        """
-        begins = self.stuck is None and reason is not None
-        self.stuck = self.leader.stuck = reason
-        self._stuck_at = index
-        if begins:
-            self._abandon_claim()
-            self._end_all("stuck", str(reason))
-
-    def _abandon_claim(self) -> None:
-        if self._claim is not None:
+    def _refuse_pending(self, why: str, reason: str) -> None:
+        """Refuse the waiting callers, because this node has become "failed", "stopped", "suspect" or "stuck"."""
+        if why in {"suspect", "stuck"} and self._claim is not None:
             self._to_leader({"type": "node.release", "lease": self._claim.id})
-
-    def stop(self, reason: str) -> None:
-        """Refuse all waiting callers, because another process will host the node. Sent requests may still commit."""
-        self._stopped = reason
-        self._end_all("stopped", reason)
-        barriers = [*self._waiting_barriers, *self._flying_barriers]
-        self._waiting_barriers.clear()
-        self._flying_barriers.clear()
-        for done in barriers:
-            done(None)
-
-    def _ended(self) -> RequestRefused | None:
-        """Return the error with which this node currently refuses all new requests, or None if it accepts them."""
-        if self.failed is not None:
-            return RequestRefused("failed", self.failed)
-        if self._stopped is not None:
-            return RequestRefused("stopped", self._stopped)
-        if self.suspect is not None:
-            return RequestRefused("suspect", self.suspect)
-        return None if self.stuck is None else RequestRefused("stuck", self.stuck)
-
-    def _end_all(self, why: str, reason: str) -> None:
         for attempt in self._requests.open():
             if why != "stuck" or not attempt.sent:
                 self._requests.refuse(attempt, RequestRefused(why, reason))
@@ -350,18 +272,20 @@ class LeaderClient:
         claim, self._claim = self._claim, None
         if claim is not None:
             self._lease.refused(claim.id, why, reason)
+        if why == "failed":
+            self.leader.stop()
+        elif why == "stopped":
+            barriers = [*self._waiting_barriers, *self._flying_barriers]
+            self._waiting_barriers.clear()
+            self._flying_barriers.clear()
+            for done in barriers:
+                done(None)
 
     # Events -----------------------------------------------------------------------------------------------
 
     def on_view(self, view: RaftView) -> None:
         """Handle a change of this member's role, term, leader or connections to other members."""
         before, self._view = self._view, view
-        for gone in before.connected - view.connected:
-            # A different process may host the member when it reconnects.
-            self.peers.get(gone, {}).pop("reluctant", None)
-            self.clocks.forget(gone)
-        if view.connected - before.connected:
-            self.report_soon()
         self.leader.on_view(view)
         moved = view.leader != before.leader or view.term != before.term
         session = view.leader in view.connected and view.leader not in before.connected
@@ -402,9 +326,8 @@ class LeaderClient:
         )
 
     def tick(self) -> None:
-        """Handle deadlines, resends and reports. Call this about every 50 ms while :attr:`waits` is true."""
+        """Handle deadlines and resends. Call this about every 50 ms while :attr:`waits` is true."""
         now = monotonic()
-        self._leader_arriving = self._raft.receiving(self._view.leader or "") < REPORT_INTERVAL_SECONDS
         self.leader.tick()
         if now - self._resent >= RESEND_INTERVAL_SECONDS:
             self._resend()
@@ -413,70 +336,12 @@ class LeaderClient:
         if claim is not None and claim.deferred is not None and self._applied.index >= claim.deferred:
             claim.sent_to = None
             self._send_claim()
-        # The interval is a multiple of the tick, so allow for a tick that comes slightly early.
-        if now - self._reported_at >= REPORT_INTERVAL_SECONDS * 0.9:
-            self.announce()
-
-    def announce(self) -> None:
-        """Send this node's report to the connected members."""
-        self._reported_at = monotonic()
-        progress = {"type": "node.progress", **self._host.progress()}
-        self._lacking = progress.get("lacking") or ()
-        for peer in self._view.connected:
-            self._raft.send(peer, {**progress, **self.clocks.stamp(peer)})
-
-    def report_soon(self) -> None:
-        """Schedule this node's report for the next :meth:`tick`."""
-        self._reported_at = 0.0
-
-    def willing(self) -> frozenset[str]:
-        """Return the connected members that could take over the leadership, according to their recent reports.
-
-        Normally these are the members that are healthy and not reluctant. If this node is suspect or stuck, reluctant
-        members count too. So does a stuck member, whose file is intact and can be copied, in two cases: if this node
-        is suspect, or if that member has applied the entry at which this node is stuck.
-        """
-        return frozenset(peer for peer, report in self.reports().items() if self._may_lead(report))
-
-    def _may_lead(self, report: Message) -> bool:
-        if report.get("failed") is not None or report.get("suspect") is not None:
-            return False
-        if report.get("stuck") is not None:
-            further = self.stuck is not None and report.get("applied", 0) >= self._stuck_at
-            return further or self.suspect is not None
-        return report.get("reluctant") is False or self.suspect is not None or self.stuck is not None
-
-    def reports(self) -> dict[str, Message]:
-        """Return the latest report of each connected member, omitting outdated reports."""
-        now = monotonic()
-        return {
-            peer: report
-            for peer in self._view.connected
-            if (report := self.peers.get(peer)) is not None and now - report["heard"] < 3 * REPORT_INTERVAL_SECONDS
-        }
-
-    def leader_report(self, key: str) -> Any:
-        """Return the value of ``key`` in the leader's report; None if this node leads or has no recent report."""
-        report = self.peers.get(self._view.leader or "")
-        # On a slow link, the next report waits behind a large message.
-        fresh = report is not None and (
-            self._leader_arriving or monotonic() - report["heard"] < 3 * REPORT_INTERVAL_SECONDS
-        )
-        return report.get(key) if report is not None and fresh else None
-
-    def lacking(self) -> Collection[str]:
-        """Return the members that need a copy of the database before any entry can be committed. Any thread.
-
-        The result comes from the leader's latest report, and so may be slightly out of date.
-        """
-        members = self._lacking if self._view.leader == self._address else self.leader_report("lacking")
-        return [str(member) for member in members or ()]
 
     # To the leader ----------------------------------------------------------------------------------------
 
     def _to_leader(self, message: Message) -> bool:
         leader = self._view.leader
-        if leader is None or self.failed is not None:
+        if leader is None or self._health.failed is not None:
             return False
         message["term"] = self._view.term
         if leader == self._address:
@@ -635,44 +500,3 @@ class LeaderClient:
     def _on_barrier_ok(self, _peer: str, message: Message) -> None:
         if message["number"] == self._barrier_number:
             self._complete_barriers(message["index"])
-
-    def _on_progress(self, peer: str, message: Message) -> None:
-        _check_progress(message)
-        self.clocks.receive(peer, message)
-        self.peers[peer] = {**message, "heard": monotonic(), "commit": self._raft.view.commit_index}
-
-
-_REPORT_FIELDS: dict[str, tuple[type, ...]] = {
-    "applied": (int,),
-    "version": (int,),
-    "digest": (str,),
-    "wants": (int,),
-    "speaks": (int,),
-    "priority": (int,),
-    "zone": (str,),
-    "paused": (int, float),
-    "log_bytes": (int,),
-    "state": (list, tuple),
-    "abort": (list, tuple),
-    "lacking": (list, tuple),
-    "transactions": (list, tuple),
-    "verified": (dict,),
-    "receiving": (dict,),
-    "space": (dict,),
-}
-
-
-def _check_progress(message: Message) -> None:
-    """Raise ValueError if a field in a member's report has the wrong type.
-
-    Reports are checked on arrival because every later tick reads them.
-    """
-    for name, types in _REPORT_FIELDS.items():
-        value = message.get(name)
-        if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
-            raise ValueError(f"{name} has the wrong type")
-    if (state := message.get("state")) is not None and [type(each) for each in state] != [int, bytes]:
-        raise ValueError("a state must be an index and a digest")
-    if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
-        raise ValueError("disk space must be a number of bytes")
-    blocked_entry_in(message)

@@ -19,7 +19,7 @@ from ...common.clock import monotonic
 from ...common.protocols import PRIORITIES_SINCE
 from ...raft.config import RaftView
 from ..api import NodeConfig
-from ..messages import Message
+from ..messages import MemberReport
 from .member_lookup import MemberLookup
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -125,7 +125,7 @@ class Preference:
         if until > self._paused_until + _IN_TRANSIT_SECONDS:
             self._paused_until = until
 
-    def progress(self) -> Message:
+    def progress(self) -> MemberReport:
         """Return the fields of this node's report that other members need to choose a leader, such as the priority.
 
         Priority 0 is also reported as ``reluctant``, which older releases understand.
@@ -154,7 +154,7 @@ class Preference:
         chosen = self.paused is not None or self._followed_leader == config.address
         return frozenset() if chosen and config.priority == 0 and not config.reluctant else willing - self._narrower
 
-    def tick(self, view: RaftView, heard: Mapping[str, Message], *, protocol: int, at_work: bool) -> None:
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport], *, protocol: int, at_work: bool) -> None:
         """Update the voters' health from the reports in ``heard``, and hand the leadership over if that is due.
 
         ``at_work`` means that a transaction holds the write lease.
@@ -178,7 +178,7 @@ class Preference:
         if not at_work or now - self._due >= HANDOVER_TIMEOUT_SECONDS:
             self._hand_over(successor, view.term)
 
-    def _reaches_less(self, peer: str, report: Message) -> bool:
+    def _reaches_less(self, peer: str, report: MemberReport) -> bool:
         """Return whether ``peer`` fails to reach a voter that this node reaches.
 
         Return False if the peer's release is too old to report which voters it reaches.
@@ -186,7 +186,7 @@ class Preference:
         theirs = _reached_by(report)
         return theirs is not None and not self._reaches - {peer} <= theirs
 
-    def _is_fit(self, peer: str, report: Message) -> bool:
+    def _is_fit(self, peer: str, report: MemberReport) -> bool:
         """Return whether the voter ``peer`` is currently eligible to become the leader, according to its report."""
         if peer in self._narrower or any(report.get(key) is not None for key in ("failed", "suspect", "stuck")):
             return False
@@ -195,7 +195,7 @@ class Preference:
         # An older release would pass the leadership on according to priorities.
         return _reached_by(report) is not None and is_lasting(report)
 
-    def _watch_health(self, now: float, voters: Mapping[str, Message]) -> None:
+    def _watch_health(self, now: float, voters: Mapping[str, MemberReport]) -> None:
         before, self._healthy = self._healthy, {}
         for peer, report in voters.items():
             if self._is_fit(peer, report):
@@ -207,7 +207,7 @@ class Preference:
                 if (report.get("applied") or 0) >= healthy.index:
                     healthy.index, healthy.deadline = report["commit"], now + LAG_SECONDS
 
-    def _watch_tenure(self, now: float, view: RaftView, heard: Mapping[str, Message]) -> None:
+    def _watch_tenure(self, now: float, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         tenure, leader = self._tenure, view.leader
         if leader is None:
             return
@@ -227,14 +227,16 @@ class Preference:
             self._wait_longer(tenure.leader)
             self._healthy.pop(tenure.leader, None)
 
-    def _choose_successor(self, now: float, heard: Mapping[str, Message]) -> str | None:
+    def _choose_successor(self, now: float, heard: Mapping[str, MemberReport]) -> str | None:
         steady = [peer for peer, healthy in self._healthy.items() if now - healthy.since >= self._wait(peer)]
         if self._following is not None:
             return self._following_successor(now, steady, heard)
         rank, successor = max(((_rank(heard[peer]), peer) for peer in steady), default=(0, None))
         return successor if self.paused is None and rank > _rank(self.progress()) else None
 
-    def _following_successor(self, now: float, steady: Collection[str], heard: Mapping[str, Message]) -> str | None:
+    def _following_successor(
+        self, now: float, steady: Collection[str], heard: Mapping[str, MemberReport]
+    ) -> str | None:
         """Return a following cluster's next leader among the healthy voters (``steady``), or None to keep leading.
 
         The first choice is the voter on the machine that leads the main cluster, unless an operator has recently
@@ -270,13 +272,13 @@ class Preference:
         self._waits[peer] = min(2 * self._wait(peer), longest)
 
 
-def priority_of(report: Message) -> int:
+def priority_of(report: MemberReport) -> int:
     """Return the priority in a member's report. An older release reports none, and counts as 1."""
     priority: int | None = report.get("priority")
     return 1 if priority is None else priority
 
 
-def is_short_lived(report: Message) -> bool:
+def is_short_lived(report: MemberReport) -> bool:
     """Return whether a member's report says that its node runs in a management command, which will soon end.
 
     An older release does not report that directly. It is then inferred if the member is reluctant to lead although
@@ -285,7 +287,7 @@ def is_short_lived(report: Message) -> bool:
     return bool(report.get("reluctant") and report.get("short_lived", priority_of(report) > 0))
 
 
-def is_lasting(report: Message) -> bool:
+def is_lasting(report: MemberReport) -> bool:
     """Return whether a member's report says that its node runs in a long-lived process, such as a web server.
 
     Return False if the member has not reported since it connected.
@@ -293,7 +295,7 @@ def is_lasting(report: Message) -> bool:
     return "reluctant" in report and not is_short_lived(report)
 
 
-def promotable(heard: Mapping[str, Message]) -> frozenset[str]:
+def promotable(heard: Mapping[str, MemberReport]) -> frozenset[str]:
     """Return the members that may become voters, which are those hosted by a long-lived process.
 
     A voter that stops when a management command ends could cost the cluster the majority.
@@ -301,13 +303,13 @@ def promotable(heard: Mapping[str, Message]) -> frozenset[str]:
     return frozenset(peer for peer, report in heard.items() if is_lasting(report))
 
 
-def _reached_by(report: Message) -> frozenset[str] | None:
+def _reached_by(report: MemberReport) -> frozenset[str] | None:
     """Return the other voters that a member hears from, or None if its release does not report them."""
     reaches = report.get("reaches")
     return frozenset(map(str, reaches)) if isinstance(reaches, list | tuple) else None
 
 
-def _rank(report: Message) -> int:
+def _rank(report: MemberReport) -> int:
     """Return a member's priority for choosing a leader: 0 if the member is reluctant or has not reported yet."""
     return priority_of(report) if report.get("reluctant") is False else 0
 

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
 from ..api import Ended
-from ..messages import Message, RaftPort
+from ..messages import MemberReport, Message, RaftPort
 from ..threads import Latch
-from .leader_client import LeaderClient
 from .lease import LeaseQueue, Turn
+from .member_reports import MemberReports
 
 PREFIX = "node.transactions_"
 """The prefix of this module's message types."""
@@ -131,9 +131,11 @@ class EndRequests:
     and is skipped. Owned by the loop thread.
     """
 
-    def __init__(self, address: str, transactions: Transactions, raft: RaftPort, leader_client: LeaderClient) -> None:
+    def __init__(
+        self, address: str, transactions: Transactions, raft: RaftPort, member_reports: MemberReports
+    ) -> None:
         self._raft = raft
-        self._leader_client = leader_client
+        self._member_reports = member_reports
         self._address = address
         self._transactions = transactions
         self._requests: dict[bytes, EndRequest] = {}
@@ -147,7 +149,7 @@ class EndRequests:
         self._requests[request.token] = request
         message = {"type": f"{PREFIX}end", "token": request.token, "name": request.name, "by": request.by}
         request.awaited = {
-            peer for peer in reporting_members(self._leader_client.reports()) if self._raft.send(peer, dict(message))
+            peer for peer in reporting_members(self._member_reports.recent()) if self._raft.send(peer, dict(message))
         }
         self._conclude(request)
 
@@ -182,12 +184,12 @@ class EndRequests:
             return
         self.cancel(request)
         silent = sorted(
-            {*self._raft.view.members.by_address} - {self._address, *reporting_members(self._leader_client.reports())}
+            {*self._raft.view.members.by_address} - {self._address, *reporting_members(self._member_reports.recent())}
         )
         but = f"; no answer from {', '.join(silent)}, which is down or runs an older release" if silent else ""
         request.set(EndResult(False, f"there is no transaction {request.name}{but}"))
 
 
-def reporting_members(heard: Mapping[str, Message]) -> set[str]:
+def reporting_members(heard: Mapping[str, MemberReport]) -> set[str]:
     """Return the members whose reports include a list of transactions."""
     return {peer for peer, report in heard.items() if report.get("transactions") is not None}

@@ -6,11 +6,10 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
-from typing import Any
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..messages import Host, Message, RaftPort
+from ..messages import Host, MemberReport, Message, RaftPort
 from .suspect import FileHealth
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -97,7 +96,7 @@ class Divergence:
         """A description for each member whose digest differs from this node's while no majority can decide."""
         return {peer: reason for peer, (_, reason) in self._differing.items()}
 
-    def tick(self, view: RaftView, heard: Mapping[str, Message], *, suspect: bool) -> None:
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport], *, suspect: bool) -> None:
         """Compare the digests in the members' recent reports (``heard``) and, on the leader, conduct the vote."""
         differing_index = None if suspect else self._compare(heard)
         if view.role != "leader" or not view.established:
@@ -143,7 +142,7 @@ class Divergence:
             case kind:
                 raise ValueError(f"no such message: {kind!r:.40}")
 
-    def _compare(self, heard: Mapping[str, Message]) -> int | None:
+    def _compare(self, heard: Mapping[str, MemberReport]) -> int | None:
         """Compare this node's digests with those in the members' reports (``heard``).
 
         Return the index of an entry after which a member's digest differs, or None.
@@ -164,7 +163,7 @@ class Divergence:
                 del self._differing[peer]
         return differing_index
 
-    def _count(self, vote: Vote, view: RaftView, heard: Mapping[str, Message]) -> None:
+    def _count(self, vote: Vote, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         right = majority(vote.answers, view.members.voters)
         reports = {peer: heard.get(peer, {}) for peer in view.connected}
         complete = all(
@@ -207,5 +206,5 @@ class Divergence:
         self._file_health.undecided(peer, reason, index)
 
 
-def _is_healthy(report: Mapping[str, Any]) -> bool:
+def _is_healthy(report: MemberReport) -> bool:
     return report.get("state") is not None and report.get("suspect") is None and report.get("failed") is None

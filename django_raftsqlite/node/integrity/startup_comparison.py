@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..messages import Host, Message
+from ..messages import Host, MemberReport
 from .divergence import majority
 from .note import FileNote
 from .suspect import FileHealth
@@ -44,7 +44,7 @@ class StartupComparison:
         self._next = 0.0
         self._differs: tuple[bytes, float] | None = None
 
-    def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         """If another program opened the database file, have the members compare their content.
 
         Request the comparison, and evaluate the results in the members' reports (``heard``).
@@ -62,7 +62,7 @@ class StartupComparison:
             return
         if mine["digest"] is None:
             return
-        results = {peer: report["verified"] for peer, report in heard.items() if report.get("verified") is not None}
+        results = {peer: result for peer, report in heard.items() if (result := report.get("verified")) is not None}
         digests = {
             peer: bytes(each["digest"])
             for peer, each in results.items()

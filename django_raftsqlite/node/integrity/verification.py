@@ -18,7 +18,7 @@ from ...raft.driver import RaftDriver
 from ...sqlite.determinism.connections import Connection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
-from ..messages import Host, Message
+from ..messages import Host, MemberReport, Message
 from ..threads import Stopped, Worker
 from .divergence import majority
 
@@ -95,15 +95,15 @@ class Verification:
 
         self._worker.run(job, done)
 
-    def tick(self, view: RaftView, heard: Mapping[str, Message]) -> None:
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         """As the leader, compare the reported results, and mark the members that differ as suspect. Loop thread."""
         mine = self.latest
         if view.role != "leader" or mine is None:
             return
         results = {self._address: mine} | {
-            peer: report["verified"]
+            peer: result
             for peer, report in heard.items()
-            if report.get("verified") is not None and report.get("suspect") is None
+            if (result := report.get("verified")) is not None and report.get("suspect") is None
         }
         votes = {
             member: bytes(report["digest"])

@@ -17,7 +17,8 @@ from ...raft.storage.motions import Step
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
-from ..cluster.leader_client import LeaderClient
+from ..cluster.leader import Leader
+from ..cluster.member_reports import MemberReports
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_history import parting
@@ -84,14 +85,16 @@ class Archiver:
         self,
         config: ArchiveConfig,
         driver: RaftDriver,
-        leader_client: LeaderClient,
+        member_reports: MemberReports,
         applier: Applier,
         missing: EntryFetcher,
         *,
+        leader: Leader,
         name: str,
     ) -> None:
         self._driver = driver
-        self._leader_client = leader_client
+        self._member_reports = member_reports
+        self._leader = leader
         self._applier = applier
         self._config = config
         self._entry_fetcher = missing
@@ -130,7 +133,7 @@ class Archiver:
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        reports = {each: report.get("archive") for each, report in self._leader_client.reports().items()}
+        reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
         others = {each: report for each, report in reports.items() if isinstance(report, dict)}
         unshared = {each: report.get("unshared") for each, report in others.items()}
         unshared[self._driver.config.address] = self._check.problem
@@ -190,13 +193,13 @@ class Archiver:
         if archive is None:
             if self._applier.state.protocol >= ARCHIVE_SINCE:
                 self._due = now + self._config.interval
-                self._leader_client.leader.begin_archive(os.urandom(16))
+                self._leader.begin_archive(os.urandom(16))
         elif not self._driver.has_quorum_contact:
             return
         elif self._parted is not None and self._parted[0] == archive.name:
             self._due = now + self._config.interval
             if self._applier.state.protocol >= LEAVE_ARCHIVE_SINCE:
-                self._leader_client.leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
+                self._leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
             self._inspect_archive(archive, view)
         else:
@@ -206,7 +209,7 @@ class Archiver:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
         self._parted, self._doubted, self._written = None, b"", None
         self._entry_fetcher.drop()
-        report = self._leader_client.leader_report("archive")
+        report = self._member_reports.of_leader().get("archive")
         if isinstance(report, dict) and report.get("sure"):
             self.archived, self.gap, self.problem = report["index"], report["gap"], report["problem"]
             self._check.follow(view.leader, report.get("written"))

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ..cluster.leader_client import LeaderClient
-from ..messages import Message
+from ..cluster.member_reports import MemberReports
+from ..messages import MemberReport, Message
 from .archive_segments import LogEntry
 
 PREFIX = "node.archive_"
@@ -31,9 +31,9 @@ class EntryFetcher:
     the fetch messages never advertise any. Loop thread.
     """
 
-    def __init__(self, address: str, driver: RaftDriver, leader_client: LeaderClient) -> None:
+    def __init__(self, address: str, driver: RaftDriver, member_reports: MemberReports) -> None:
         self._driver = driver
-        self._leader_client = leader_client
+        self._member_reports = member_reports
         self._address = address
         self._wanted: tuple[int, int] | None = None
         self._since = 0.0
@@ -68,7 +68,7 @@ class EntryFetcher:
         self._wanted = first, last
         if self._found or now < self._waits_until:
             return self._found
-        reports = self._leader_client.reports()
+        reports = self._member_reports.recent()
         holders = sorted(peer for peer, report in reports.items() if _has(report, first))
         if now - self._since > FETCH_TIMEOUT_SECONDS or (not holders and self._all_heard(reports, view)):
             return None
@@ -81,7 +81,7 @@ class EntryFetcher:
             self._requested.add(peer)
         return ()
 
-    def _all_heard(self, reports: Mapping[str, Message], view: RaftView) -> bool:
+    def _all_heard(self, reports: Mapping[str, MemberReport], view: RaftView) -> bool:
         """Return whether every other member has sent a report since the fetch began.
 
         Only then can the fetch conclude that no member has the entries, since an older report may be out of date.
@@ -114,7 +114,7 @@ class EntryFetcher:
         self._found = found  # empty if the peer does not yet know that the entries are committed; get() retries
 
 
-def _has(report: Message, index: int) -> bool:
+def _has(report: MemberReport, index: int) -> bool:
     archive = report.get("archive")
     has = archive.get("has") if isinstance(archive, dict) else None
     if (

@@ -15,7 +15,8 @@ from ...sqlite.errors import NodeFault
 from ...sqlite.file.copying import Copied, copy_database, inspect_copy
 from ..api import NodeConfig
 from ..apply.applier import Applier
-from ..cluster.leader_client import LeaderClient
+from ..cluster.leader import Leader
+from ..cluster.member_reports import MemberReports
 from ..integrity.suspect import FileHealth
 from ..messages import Host, Message
 from ..threads import Stopped, Worker
@@ -44,15 +45,16 @@ class Upkeep:
         config: NodeConfig,
         host: Host,
         driver: RaftDriver,
-        leader_client: LeaderClient,
+        member_reports: MemberReports,
         applier: Applier,
         *,
+        leader: Leader,
         file_health: FileHealth,
         archiver: Archiver | None,
     ) -> None:
         self._config = config
         self._host = host
-        self._leader_client = leader_client
+        self._member_reports = member_reports
         self._file_health = file_health
         self._driver = driver
         self._applier = applier
@@ -68,7 +70,7 @@ class Upkeep:
             worker=worker,
             driver=driver,
             applier=applier,
-            leader=leader_client.leader,
+            leader=leader,
             upkeep=self,
         )
         self._target = SnapshotTarget(
@@ -110,7 +112,7 @@ class Upkeep:
     def _tick(self, view: RaftView) -> None:
         if self._file_health.suspect is None:
             self._compaction.tick(view)
-            self._source.tick(view, self._leader_client.reports())
+            self._source.tick(view, self._member_reports.recent())
         else:
             self._source.drop()
         self._target.tick(view)
@@ -175,7 +177,7 @@ class Upkeep:
         held = [self._source.needed] if self._source.needed is not None else []
         if self._archiver is not None:
             held.append(self._archiver.hold(self._driver.view))
-        for report in self._leader_client.reports().values():
+        for report in self._member_reports.recent().values():
             receiving = report.get("receiving")
             if receiving is not None:
                 held.append(Hold(int(receiving["index"]), int(receiving["size"])))

@@ -22,7 +22,7 @@ from ...raft.driver import RaftDriver
 from ...sqlite.file.copying import Copied
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
-from ..messages import Message
+from ..messages import MemberReport, Message
 from ..threads import Stopped, Worker
 from .compaction import Hold
 
@@ -164,13 +164,13 @@ class SnapshotSource:
 
     # Events -----------------------------------------------------------------------------------------------
 
-    def tick(self, view: RaftView, reports: Mapping[str, Message]) -> None:
+    def tick(self, view: RaftView, reports: Mapping[str, MemberReport]) -> None:
         """Make, offer, send and expire the copy as needed. ``reports`` are the other members' recent reports."""
         now = monotonic()
         self._wanted = deque(want for want in self._wanted if want[0] in view.connected)
         self._serve()
         wanting = reports if view.established else ()
-        wanted = {peer: int(reports[peer]["wants"]) for peer in wanting if reports[peer].get("wants") is not None}
+        wanted = {peer: index for peer in wanting if (index := reports[peer].get("wants")) is not None}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
         # A member that requests an index which is not applied yet must not delay the other members.
@@ -228,7 +228,7 @@ class SnapshotSource:
 
     # Helpers ----------------------------------------------------------------------------------------------
 
-    def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, Message]) -> None:
+    def _begin(self, least: int, due: Iterable[str], reports: Mapping[str, MemberReport]) -> None:
         """Start making a copy for the members ``due``, which need a snapshot at the log index ``least`` or later.
 
         Do nothing if their reports show that all of them are already receiving such a snapshot from another member.
@@ -271,7 +271,7 @@ class SnapshotSource:
         self._worker.run(make, made)
 
     @staticmethod
-    def _has(copy: Copy, report: Message | None) -> bool:
+    def _has(copy: Copy, report: MemberReport | None) -> bool:
         """Return whether a member's report shows that the member is no longer receiving ``copy``."""
         if report is None:
             return False

@@ -13,8 +13,9 @@ from ...raft.members import Member, Role
 from ..api import NodeConfig
 from ..apply.applier import Applier, Applying
 from ..cluster.aborts import Aborts
-from ..cluster.leader_client import LeaderClient
+from ..cluster.leader import Leader
 from ..cluster.lease import LeaseQueue
+from ..cluster.member_reports import MemberReports
 from ..cluster.preference import Preference, critical_zones, is_short_lived, priority_of
 from ..cluster.transactions import FIELDS, Transactions, reporting_members
 from ..disk_space import DiskSpace
@@ -24,7 +25,7 @@ from ..integrity.suspect import FileHealth
 from ..integrity.verification import Verification
 from ..log.archive import Archiver
 from ..log.retention import Upkeep
-from ..messages import Host, Message
+from ..messages import Host, MemberReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
 from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, TransactionStatus, VerificationStatus
@@ -45,9 +46,10 @@ class Report:
         self,
         config: NodeConfig,
         driver: RaftDriver,
-        leader_client: LeaderClient,
+        member_reports: MemberReports,
         applier: Applier,
         *,
+        leader: Leader,
         lease_queue: LeaseQueue,
         transactions: Transactions,
         upkeep: Upkeep,
@@ -68,7 +70,8 @@ class Report:
     ) -> None:
         self._config = config
         self._driver = driver
-        self._leader_client = leader_client
+        self._member_reports = member_reports
+        self._leader = leader
         self._applier = applier
         self._lease_queue = lease_queue
         self._transactions = transactions
@@ -94,7 +97,7 @@ class Report:
         state = self._applier.state
         transactions = self._transactions_by_member()
         upkeep = self._upkeep.status(view)
-        measures = self._measures.status(self._leader_client.peers.values())
+        measures = self._measures.status(self._member_reports.latest.values())
         tls = self._driver.certificates
         members = [self._member(member, view) for member in view.members]
         # These parts return untyped dicts.
@@ -135,7 +138,7 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
-            "waiting": len(self._leader_client.leader.sequencer) + len(self._lease_queue),
+            "waiting": len(self._leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
                 _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
@@ -170,24 +173,20 @@ class Report:
 
         For another node, the description comes from that node's report, which may be half a second old.
         """
-        holder = self._leader_client.leader.sequencer.holder
+        holder = self._leader.sequencer.holder
         if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
             return self._lease_queue.who()
-        turn: str | None = self._leader_client.peers.get(holder.source, {}).get("turn")
+        turn: str | None = self._member_reports.latest.get(holder.source, {}).get("turn")
         return turn
 
     def _queue(self) -> list[str]:
         """Describe the transactions that wait for the write lease: this node's and, on the leader, other nodes'."""
-        others = [
-            claim.who
-            for claim in self._leader_client.leader.sequencer.waiting()
-            if claim.source != self._config.address
-        ]
+        others = [claim.who for claim in self._leader.sequencer.waiting() if claim.source != self._config.address]
         return [*self._lease_queue.waiting(), *others][:QUEUE_SHOWN]
 
     def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
         """Return the transactions of this node and of each member that reports transactions."""
-        reports = self._leader_client.reports()
+        reports = self._member_reports.recent()
         others = {peer: reports[peer]["transactions"] for peer in reporting_members(reports)}
         return {self._config.address: self._transactions.to_report(), **others}
 
@@ -203,7 +202,9 @@ class Report:
         """Return a member's status as seen from this node. The member's own report is up to half a second old."""
         address = member.address
         own = address == self._config.address
-        report = {**self.progress(), "heard": monotonic()} if own else self._leader_client.peers.get(address, {})
+        report: MemberReport = (
+            {**self.progress(), "heard": monotonic()} if own else self._member_reports.latest.get(address, {})
+        )
         applied = report.get("applied")
         space: Any = self._disk_space.of_member(address, report.get("space") or {})
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
@@ -233,7 +234,7 @@ class Report:
             "space": space,
         }
 
-    def progress(self) -> Message:
+    def progress(self) -> MemberReport:
         """Return the report that this node sends to the other members twice a second."""
         state = self._applier.state
         return {
@@ -274,7 +275,7 @@ class Report:
         return None
 
 
-def _commit_index(report: Message, view: RaftView) -> int:
+def _commit_index(report: MemberReport, view: RaftView) -> int:
     """Return the commit index against which to measure how far a member lags.
 
     A recent report's own commit index is used, since it dates from the same moment as the member's applied index. If

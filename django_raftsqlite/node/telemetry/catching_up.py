@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
-from ..messages import Message
+from ..messages import MemberReport
 from ..status_types import CatchingUpStatus
 
 FAR = 1000
@@ -40,7 +40,7 @@ class CatchingUp:
         self._next = 0.0
         self._seen: dict[str, deque[Point]] = {}
 
-    def tick(self, reports: Mapping[str, Message], commit_index: int) -> None:
+    def tick(self, reports: Mapping[str, MemberReport], commit_index: int) -> None:
         """Take a sample if one is due. ``reports`` has the reports of all reachable members, including this one."""
         now = monotonic()
         if now < self._next:
@@ -71,7 +71,7 @@ class CatchingUp:
         }
 
 
-def _point(now: float, report: Message, commit_index: int) -> Point | None:
+def _point(now: float, report: MemberReport, commit_index: int) -> Point | None:
     entries, copy = max(commit_index - int(report["applied"]), 0), report.get("receiving")
     if copy is not None:
         return Point(now, (copy["index"], copy["phase"]), int(copy["size"]) - int(copy["bytes"]), entries, copy)

@@ -20,7 +20,7 @@ from ...raft.config import RaftView
 from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
-from ..messages import Message
+from ..messages import MemberReport
 from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
 from .clocks import Clocks
 from .figures import Figures, Recent
@@ -184,7 +184,7 @@ class Measures:
     def _answered(self, index: int | None) -> None:
         self._ready_at = index
 
-    def progress(self) -> Message:
+    def progress(self) -> MemberReport:
         """Return the last backup and the software versions, for this node's report to the other members."""
         return {
             "backup": self._backup(),
@@ -192,7 +192,7 @@ class Measures:
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def status(self, reports: Iterable[Message]) -> NodeMeasures:
+    def status(self, reports: Iterable[MemberReport]) -> NodeMeasures:
         """Return the measurements for the node's status. ``reports`` are the other members' reports."""
         seconds = round(monotonic() - self._since, 3)
         return {
@@ -203,11 +203,12 @@ class Measures:
             "sqlite": apsw.sqlite_lib_version(),
         }
 
-    def of_member(self, address: str, report: Message) -> MemberMeasures:
+    def of_member(self, address: str, report: MemberReport) -> MemberMeasures:
         """Return the measurements for a member's status, taken from that member's ``report``."""
+        space: Any = report.get("space") or {}
         return {
             "clock_offset": self.clocks.offsets.get(address),
-            "space": report.get("space") or {},
+            "space": space,
             "log_bytes": report.get("log_bytes"),
             "package": report.get("package"),
             "sqlite": report.get("sqlite"),

@@ -155,10 +155,10 @@ class Member:
         leader = SimpleNamespace(
             begin_archive=self.asked.append, leave_archive=lambda *asked: self.left.append(asked)
         )
-        core = SimpleNamespace(leader=leader, reports=lambda: self.heard, leader_report=lambda _key: self.said)
-        self.missing = EntryFetcher("me", self, core)
+        reports = SimpleNamespace(recent=lambda: self.heard, of_leader=lambda: {"archive": self.said})
+        self.missing = EntryFetcher("me", self, reports)
         self.archiver = Archiver(
-            ArchiveConfig(lambda: store, 10.0, 1000), self, core, self, self.missing, name="test"
+            ArchiveConfig(lambda: store, 10.0, 1000), self, reports, self, self.missing, leader=leader, name="test"
         )
         self.archiver._worker.run = self._later  # type: ignore[method-assign]
 

@@ -11,9 +11,11 @@ from types import SimpleNamespace
 
 import msgpack
 
+from django_raftsqlite.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS, Leader
-from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem, RequestRefused
+from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
 from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn, TurnDenied
+from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.cluster.staleness import Staleness
 from django_raftsqlite.node.exactly_once import Origin
 from django_raftsqlite.node.messages import Message
@@ -107,8 +109,17 @@ class Cluster:
         self.origins = {a: Origin() for a in MEMBERS}
         self.calls: deque[Callable[[], object]] = deque()
         self.turns = {a: LeaseQueue(self.ports[a]) for a in MEMBERS}
-        set_time(LeaderClient, Leader, DeadlineClock, monotonic=lambda: self.now, time_ns=lambda: WALL * 1_000_000)
+        set_time(
+            LeaderClient,
+            Leader,
+            MemberReports,
+            DeadlineClock,
+            monotonic=lambda: self.now,
+            time_ns=lambda: WALL * 1_000_000,
+        )
         set_time(Staleness, boottime=lambda: self.now)
+        self.health = {a: Health() for a in MEMBERS}
+        self.reports = {a: MemberReports(a, port, port, self.health[a], Clocks()) for a, port in self.ports.items()}
         self.cores = {
             a: LeaderClient(
                 a,
@@ -120,7 +131,7 @@ class Cluster:
                 applied=self.applied[a],
                 log_time=LogTime(lambda: int(self.now * 1000)),
                 deadline_clock=DeadlineClock(0.0),
-                clocks=Clocks(),
+                health=self.health[a],
             )
             for a in MEMBERS
         }
@@ -185,6 +196,7 @@ class Cluster:
     def refresh(self) -> None:
         for address in MEMBERS:
             self.ports[address].view = self.view_of(address)
+            self.reports[address].on_view(self.ports[address].view)
             self.cores[address].on_view(self.ports[address].view)
 
     def deliver(self) -> None:
@@ -794,7 +806,7 @@ def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
     cluster = Cluster()
     unsent = cluster.request("n2")
     cluster.submit("n2", unsent)
-    cluster.cores["n2"].fail("disk full")
+    cluster.health["n2"].fail("disk full")
     later = cluster.request("n2")
     cluster.submit("n2", later)
     for request in (unsent, later):
@@ -859,7 +871,7 @@ def test_a_failed_node_tells_those_whose_requests_it_sent_at_once() -> None:
     cluster.elect("n1")
     request = cluster.request("n2")
     cluster.submit("n2", request)
-    cluster.cores["n2"].fail("disk full")
+    cluster.health["n2"].fail("disk full")
     refused = request.wait(0)
     assert isinstance(refused, RequestRefused) and refused.reason == "failed" and request.sent == 1
 
@@ -873,7 +885,7 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
     core.open_origin(opening)
     turn = cluster.take("n2", "waits")
     core.barrier(barriers.append)
-    core.stop("bye")
+    cluster.health["n2"].stop("bye")
     later = cluster.request("n2")
     core.submit(later)
     for latch in (request, opening, later):
@@ -965,22 +977,22 @@ def test_a_member_is_willing_to_lead_when_it_said_so_in_this_session_and_lately(
     cluster = Cluster()
     cluster.elect("n1")
     cluster.deliver()
-    core = cluster.cores["n1"]
-    assert core.willing() == frozenset(), "nobody has said anything"
+    reports = cluster.reports["n1"]
+    assert reports.willing() == frozenset(), "nobody has said anything"
     for peer, told in (("n2", {"reluctant": False, "failed": None}), ("n3", {"reluctant": True, "failed": None})):
-        core.on_message(peer, {"type": "node.progress", **told})
-    assert core.willing() == {"n2"}
-    core.on_message("n2", {"type": "node.progress", "reluctant": False, "failed": "its disk is full"})
-    assert core.willing() == frozenset()
-    core.on_message("n2", {"type": "node.progress", "reluctant": False, "failed": None})
+        reports.receive(peer, told)
+    assert reports.willing() == {"n2"}
+    reports.receive("n2", {"reluctant": False, "failed": "its disk is full"})
+    assert reports.willing() == frozenset()
+    reports.receive("n2", {"reluctant": False, "failed": None})
     cluster.cut = {frozenset(("n1", "n2"))}
     cluster.refresh()
     cluster.cut.clear()
     cluster.refresh()
-    assert core.willing() == frozenset(), "another process may host it now"
-    core.on_message("n2", {"type": "node.progress", "reluctant": False, "failed": None})
+    assert reports.willing() == frozenset(), "another process may host it now"
+    reports.receive("n2", {"reluctant": False, "failed": None})
     cluster.now += 10
-    assert core.willing() == frozenset(), "it has not been heard of for long"
+    assert reports.willing() == frozenset(), "it has not been heard of for long"
 
 
 def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -> None:
@@ -988,18 +1000,18 @@ def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -
     cluster = Cluster()
     cluster.elect("n1")
     cluster.deliver()
-    core = cluster.cores["n1"]
-    core.on_message("n2", {"type": "node.progress", "reluctant": False, "applied": 9, "stuck": "no room"})
-    core.on_message("n3", {"type": "node.progress", "reluctant": True, "applied": 3})
-    assert core.willing() == frozenset()
-    core.set_stuck("no room", 10)
-    assert core.willing() == {"n3"}
-    core.on_message("n2", {"type": "node.progress", "reluctant": False, "applied": 10, "stuck": "no room"})
-    assert core.willing() == {"n2", "n3"}
-    core.set_stuck(None)
-    assert core.willing() == frozenset()
-    core.distrust("its file was changed")
-    assert core.willing() == {"n2", "n3"}
+    reports = cluster.reports["n1"]
+    reports.receive("n2", {"reluctant": False, "applied": 9, "stuck": "no room"})
+    reports.receive("n3", {"reluctant": True, "applied": 3})
+    assert reports.willing() == frozenset()
+    cluster.health["n1"].set_stuck("no room", 10)
+    assert reports.willing() == {"n3"}
+    reports.receive("n2", {"reluctant": False, "applied": 10, "stuck": "no room"})
+    assert reports.willing() == {"n2", "n3"}
+    cluster.health["n1"].set_stuck(None)
+    assert reports.willing() == frozenset()
+    cluster.health["n1"].distrust("its file was changed")
+    assert reports.willing() == {"n2", "n3"}
 
 
 def test_the_parts_of_a_transaction_go_ahead_of_those_who_wait_and_its_lease_goes_on() -> None:
@@ -1067,10 +1079,10 @@ def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     for source in ("n1", "n3"):
-        cluster.receive("n2", source, {"type": "node.progress", "applying": source})
-    assert cluster.cores["n2"].leader_report("applying") == "n1"
+        cluster.reports["n2"].receive(source, {"applying": source})
+    assert cluster.reports["n2"].of_leader().get("applying") == "n1"
     cluster.now += 2
-    assert cluster.cores["n2"].leader_report("applying") is None
+    assert cluster.reports["n2"].of_leader().get("applying") is None
 
 
 def test_the_leader_alone_has_forgotten_parts_removed() -> None:
@@ -1138,7 +1150,7 @@ def test_who_gives_up_while_it_is_deferred_leaves_the_queue() -> None:
     assert len(cluster.cores["n1"].leader.sequencer) == 0
     cluster.applied["n2"].advance(1)
     cluster.cores["n2"].tick()
-    assert not cluster.wire or all(message["type"] == "node.progress" for _, _, message in cluster.wire)
+    assert not cluster.wire
 
 
 def test_a_deferred_claim_is_made_anew_with_the_next_leader() -> None:

@@ -24,7 +24,7 @@ class Leader:
         self.raised: list[int] = []
         self.expected: list[int] = []
         self.members = members
-        self.protocol = Protocol("a:1", speaks, self, self, SimpleNamespace(reports=lambda: self.heard, leader=self))
+        self.protocol = Protocol("a:1", speaks, self, self, SimpleNamespace(recent=lambda: self.heard), leader=self)
 
     @property
     def protocol_used(self) -> int:
