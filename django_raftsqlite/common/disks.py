@@ -9,8 +9,6 @@ from pathlib import Path
 
 NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """A write fails with one of these on a full disk, at a quota, or at the limit on a file's size."""
-CONTINUES_WITH_ROOM = "Free some space there, and the node continues by itself"
-"""How the reason of a failed node ends if its Raft log only lacks space."""
 
 
 def free_bytes(folder: Path) -> float:
@@ -19,11 +17,3 @@ def free_bytes(folder: Path) -> float:
         return shutil.disk_usage(folder).free
     except OSError:
         return inf
-
-
-def waits_for_room(reason: str | None) -> bool:
-    """Return whether a node that failed for this ``reason`` only lacks space, so that its log may be opened again.
-
-    That is never so after a failed fsync, whatever its error was.
-    """
-    return reason is not None and reason.endswith(CONTINUES_WITH_ROOM)

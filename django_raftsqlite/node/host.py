@@ -12,7 +12,6 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.clock import monotonic
-from ..common.disks import waits_for_room
 from ..common.protocols import SHARED_CLOCK_SINCE, VERIFY_SINCE
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
@@ -382,7 +381,7 @@ class HostedNode(Calls):
         self._agreement.tick()
         self._clock_file.close()
         self._events.close(OBSERVER_TIMEOUT_SECONDS)
-        if (self.failed is None or waits_for_room(self.failed)) and self.suspect is None:
+        if (self.failed is None or self.view.log_full) and self.suspect is None:
             self._note.keep(self._applier.file_identity)
         self._lock.release()
 
@@ -473,7 +472,7 @@ class HostedNode(Calls):
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
-            self.fail(view.reason or "the Raft log failed")
+            self.fail(view.reason or "the Raft log failed", log_full=view.log_full)
             if self._driver.removed is not None:
                 self._file_health.belongs(self._driver.removed)
         if self.failed is None:
@@ -675,10 +674,10 @@ class HostedNode(Calls):
     def interrupt(self, turn: Turn) -> None:
         self._lane.interrupt(turn)
 
-    def fail(self, reason: str) -> None:
+    def fail(self, reason: str, *, log_full: bool = False) -> None:
         if self.failed is None:
             self.failed = reason
-            self.view = replace(self.view, role="failed", reason=reason)
+            self.view = replace(self.view, role="failed", reason=reason, log_full=log_full)
             logger.error(
                 "node %s stopped itself: %s",
                 self.config.address,
@@ -687,7 +686,7 @@ class HostedNode(Calls):
             )
             self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
-            if self._backends is not None and waits_for_room(reason):
+            if self._backends is not None and log_full:
                 self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:

@@ -267,6 +267,7 @@ class NodeStatus(NodeMeasures):
     role: str
     reason: str | None
     removed: bool
+    log_full: bool
     suspect: str | None
     stuck: str | None
     undecided: UndecidedStatus | None

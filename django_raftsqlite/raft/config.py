@@ -124,6 +124,7 @@ class RaftView:
     problem: str | None = None
     election_timeout: float = 0.0
     round_trips: Mapping[str, float] = field(default_factory=dict)
+    log_full: bool = False  # The member has failed only because its log lacks space, and may be started again.
 
     @property
     def awaits_copies(self) -> frozenset[str]:

@@ -12,7 +12,6 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.common.disks import waits_for_room
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
 from django_raftsqlite.node import reopening
 from django_raftsqlite.node.api import NodeConfig
@@ -53,6 +52,7 @@ def test_a_node_refuses_writes_while_its_log_has_no_room_and_then_continues(
         with pytest.raises(Unavailable, match=r"is full: .* the node continues by itself"):
             write(node, "INSERT INTO t VALUES ('refused')")
         assert len(read(node, "SELECT a FROM t")) == 1 + number
+        assert node.status()["log_full"]
         disk.has_room = True
         eventually(lambda first=first: node.backend() is not first, "the node is reopened")
         write(node, "INSERT INTO t VALUES (?)", number)
@@ -63,6 +63,7 @@ def test_a_node_is_not_reopened_after_a_sync_that_found_no_room(node: ProcessNod
     with mock.patch.object(reopening.Reopener, "schedule") as schedule:
         fail_the_log(node, "_sync")
     assert "a sync failed" in node.status()["reason"]
+    assert not node.status()["log_full"]
     assert not schedule.called
 
 
@@ -78,7 +79,7 @@ def test_a_log_at_the_limit_on_file_sizes_gives_the_room_of_its_last_write_back(
             log.sync()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-    assert waits_for_room(log.fault)
+    assert log.full
     with mock.patch("django_raftsqlite.raft.storage.log.free_bytes", return_value=0):  # so the -wal stays
         log.close()
     assert (tmp_path / "log-wal").stat().st_size < 2 * HEADROOM

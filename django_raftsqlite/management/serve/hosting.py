@@ -13,7 +13,6 @@ from django.db import connections
 
 from ...checks.following import wrong_offset
 from ...common.clock import monotonic
-from ...common.disks import waits_for_room
 from ...configuration import configure
 from ...configuration.following import followed_by
 from ...exceptions import OperationalError
@@ -141,7 +140,7 @@ class Hosting:
             self._tell(each, f"hosting {address} ({each.config.name})")
             if monotonic() > each.due + LONGEST_PAUSE:
                 each.pause = FIRST_PAUSE
-        elif waits_for_room(status["reason"]):
+        elif status.get("log_full"):
             self._tell(each, f"the node of {each.alias!r} is waiting for disk space: {status['reason']}")
         elif each.essential:
             self._tell(each, f"hosting {address} ({each.config.name})")

@@ -107,19 +107,20 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
     Only facts that both sides send are compared, since older and newer versions send other facts. Extensions are the
     exception: a member that names no extensions has none.
     """
+    others = dict(_of_others(here, there))
     all_differences = [
         *_of_cluster_names(here, there),
         *_of_builds(here, there),
         *_of_extensions(here, there),
         *_of_mathematics(here, there),
         *_of_local_time(here, there),
-        *_of_others(here, there),
+        *others.values(),
     ]
     # Another version of SQLite explains why its build differs, too.
-    yield from sorted(all_differences, key=lambda each: (not each.fatal, not each.text.startswith("sqlite differs")))
+    yield from sorted(all_differences, key=lambda each: (not each.fatal, each is not others.get("sqlite")))
 
 
-def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Difference]]:
     covered = {
         *_OF_BUILDS,
         "mathematics",
@@ -138,7 +139,7 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Difference]:
             why = "; it must be the same on both nodes, or their rows could differ" if fatal else ""
             text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
             advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
-            yield Difference(advice + text, fatal=fatal)
+            yield name, Difference(advice + text, fatal=fatal)
 
 
 def cluster_name_fact(name: str) -> dict[str, str]:

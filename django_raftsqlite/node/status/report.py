@@ -110,6 +110,7 @@ class Report:
             "role": self._role(view),
             "reason": self._host.failed or view.reason,
             "removed": self._driver.removed is not None,
+            "log_full": self._host.view.log_full,
             "suspect": self._file_health.suspect,
             "stuck": self._stuck(),
             "undecided": self._aborts.undecided(view),

@@ -677,6 +677,7 @@ class MemberCondition:
             match={peer: raft.match(peer) for peer in others} if raft.is_leader else {},
             established=established,
             reason=log.fault or raft.apply_fault,
+            log_full=log.full,
             first_index=log.first_index,
             behind=frozenset(peer for peer in others if raft.behind(peer)),
             members=members,

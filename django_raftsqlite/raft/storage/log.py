@@ -17,7 +17,7 @@ from pysyncobj.journal import Journal
 
 from ...common import files
 from ...common.clock import monotonic
-from ...common.disks import CONTINUES_WITH_ROOM, NO_SPACE_ERRNOS, free_bytes, waits_for_room
+from ...common.disks import NO_SPACE_ERRNOS, free_bytes
 from ...common.priority import PRIORITY
 from ...common.unhooked import UnhookedConnection
 from ..members import Members
@@ -174,6 +174,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     ) -> None:
         self.path = path
         self.fault: str | None = None
+        self.full = False  # The fault is only a lack of space. That is never so after a failed fsync.
         self.dirty = False
         self.synced: Callable[[float], object] = lambda _seconds: None
         self._tail_bytes = tail_bytes
@@ -722,7 +723,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         if frames < 0:
             return
         needed = _WAL_HEADER_BYTES + frames * _FRAME_BYTES + HEADROOM
-        if waits_for_room(self.fault) and self._wal_path.stat().st_size > needed:
+        if self.full and self._wal_path.stat().st_size > needed:
             os.truncate(self._wal_path, needed)
         if not self._checkpoint_fits(connection):
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -753,8 +754,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         assert self._connection is not None
         return self._connection
 
-    def _fail(self, reason: str) -> LogFault:
-        self.fault = reason
+    def _fail(self, reason: str, *, full: bool = False) -> LogFault:
+        self.fault, self.full = reason, full
         return LogFault(reason)
 
     def _execute(self, sql: str, bindings: tuple[int | bytes | str, ...] = ()) -> list[tuple]:  # type: ignore[type-arg]
@@ -803,7 +804,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         if getattr(error, "extendedresult", None) == apsw.SQLITE_IOERR_WRITE:
             number = self._check().system_errno
         if isinstance(error, apsw.FullError) or number in NO_SPACE_ERRNOS:
-            return self._fail(f"the disk of the Raft log {self.path} is full: {error}. {CONTINUES_WITH_ROOM}")
+            cure = "Free some space there, and the node continues by itself"
+            return self._fail(f"the disk of the Raft log {self.path} is full: {error}. {cure}", full=True)
         return self._fail(f"the Raft log {self.path} cannot be written: {error}")
 
     def _set(self, key: str, value: bytes) -> None:

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from django_raftsqlite.common.disks import waits_for_room
 from django_raftsqlite.raft.members import Member, Members, Role
 from django_raftsqlite.raft.storage import flatfile
 from django_raftsqlite.raft.storage.log import CONFIGURATION, LogFault, RaftLog
@@ -134,7 +133,7 @@ def test_the_first_failure_is_final_and_loses_nothing_that_was_synced(log, failu
     with pytest.raises(LogFault, match=said):
         log.sync()
     assert log.durable_index == 4
-    assert waits_for_room(log.fault) == (said == "is full"), "no node continues by itself after a failed sync"
+    assert log.full == (said == "is full"), "no node continues by itself after a failed sync"
     log.close()
     assert held(log.path.parent)[0] == b"first"
 
