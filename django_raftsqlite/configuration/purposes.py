@@ -1,12 +1,13 @@
-"""What the project's CACHES and STORAGES keep in a database.
+"""What the project keeps in a database: caches, files or the tables of models.
 
 The settings are read without importing a backend, since the backends import the configuration.
 """
 
 from __future__ import annotations
 
+from django.apps import apps
 from django.conf import settings
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, router
 
 FOREIGN = ("django.", "storages.", "whitenoise.")
 """Backends in these packages are no subclasses of GroupCache or GroupStorage. Any other backend may be one."""
@@ -27,6 +28,19 @@ def holds_files(alias: str) -> bool:
         and not str(storage.get("BACKEND")).startswith(FOREIGN)
         for storage in settings.STORAGES.values()
     )
+
+
+def holds_models(alias: str) -> bool:
+    """Return whether a database has the project's tables, and so needs ``migrate``.
+
+    Django assumes that every database has them. A separate database for a cache, a storage or a channel layer has
+    them only if a router sends a model there.
+    """
+    layers = getattr(settings, "CHANNEL_LAYERS", {}).values()
+    holds_messages = any((layer.get("CONFIG") or {}).get("database") == alias for layer in layers)
+    if alias == DEFAULT_DB_ALIAS or not (holds_cache(alias) or holds_files(alias) or holds_messages):
+        return True
+    return any(router.db_for_write(model) == alias for model in apps.get_models())
 
 
 def only_caches(alias: str) -> bool:

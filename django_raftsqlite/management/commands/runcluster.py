@@ -26,6 +26,7 @@ from django_raftsqlite.common.clock import monotonic
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
 from django_raftsqlite.configuration.following import followed_by
+from django_raftsqlite.configuration.purposes import holds_models
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.management.local.cluster import (
     LOOPBACK,
@@ -63,7 +64,11 @@ class Command(BaseCommand):
             default=Path(".raftsqlite"),
             help="where the nodes keep their data (default: .raftsqlite)",
         )
-        parser.add_argument("--migrate", action="store_true", help="run migrate once, when there is a leader")
+        parser.add_argument(
+            "--migrate",
+            action="store_true",
+            help="migrate the databases that hold the project's tables, when there is a leader",
+        )
         parser.add_argument(
             "--run",
             action="append",
@@ -137,9 +142,9 @@ class Command(BaseCommand):
         colour = ("--force-color",) if self._colour else ("--no-color",)
         return Program(node.name, (*_manage(), *arguments, *colour), environment)
 
-    def _afterwards(self, node: PlannedNode, migrated: list[str], commands: list[str]) -> list[Program]:
-        # The node's environment makes them its guests: it is hosted already.
-        lines = [["migrate", "--database", alias] for alias in migrated]
+    def _afterwards(self, node: PlannedNode, aliases: list[str], commands: list[str]) -> list[Program]:
+        # With the node's environment, these commands attach to the running node.
+        lines = [["migrate", "--database", alias] for alias in aliases if holds_models(alias)]
         lines += [shlex.split(command) for command in commands]
         programs = [self._program(node, *line) for line in lines]
         return [dataclasses.replace(program, name=line[0]) for program, line in zip(programs, lines, strict=True)]
