@@ -63,7 +63,7 @@ _HOME = {
 }
 
 
-def __getattr__(name: str) -> Any:
+def _import_name(name: str) -> Any:
     # Imported on first use: the layers below live in this package too, and must not import Django.
     try:
         home = _HOME[name]
@@ -72,6 +72,10 @@ def __getattr__(name: str) -> Any:
     value = getattr(import_module(f".{home}", __name__), name)
     globals()[name] = value
     return value
+
+
+if not TYPE_CHECKING:  # a type checker would accept every misspelled name
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:

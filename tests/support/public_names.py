@@ -18,6 +18,10 @@ PINNED = ROOT / "tests/fixtures/public_names.txt"
 
 Parameters after ``*`` are keyword-only.
 """
+IMPORTED = ROOT / "tests/fixtures/imported_classes.txt"
+"""The classes that a module exported by importing them, in the releases without ``__all__``, with their members."""
+UNDOCUMENTED = ROOT / "tests/fixtures/undocumented_names.txt"
+"""The names that were released without an entry in the API reference. This list only gets shorter."""
 SERVICES = ("admin", "cache", "channels", "dbapi", "http", "jobs", "storage")
 
 

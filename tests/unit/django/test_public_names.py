@@ -10,9 +10,9 @@ import shlex
 import tomllib
 from dataclasses import fields
 from importlib import import_module
-from importlib.util import find_spec
 from inspect import Parameter, signature
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import TypeVar
 
 import pytest
@@ -25,7 +25,7 @@ from django_raftsqlite.http.api import ROUTES
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.signals import SIGNALS, send_backup_finished
 from django_raftsqlite.web import access
-from tests.support.public_names import PINNED, lines_of, public_modules
+from tests.support.public_names import IMPORTED, PINNED, UNDOCUMENTED, exported, lines_of, public_modules
 
 ROOT = Path(__file__).parents[3]
 
@@ -305,6 +305,30 @@ def test_every_stated_name_is_pinned() -> None:
     assert lines_of() <= set(PINNED.read_text().splitlines())
 
 
+def undocumented_names() -> set[str]:
+    """Return each "module.name" in an ``__all__`` that the API reference lacks, under all of its paths."""
+    headings = re.findall(r"^### ([\w.]+)", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
+    documented = {(path.rpartition(".")[2], id(resolve_name(f"django_raftsqlite.{path}"))) for path in headings}
+    return {
+        f"{module}.{name}"
+        for module, path in public_modules().items()
+        for name in exported(path)
+        if (name, id(getattr(import_module(module), name))) not in documented
+    }
+
+
+def test_a_new_public_name_is_in_the_manual() -> None:
+    """Add the name to docs/generate_api.py if users need it. Otherwise, leave it out of ``__all__``."""
+    released = {f"{module}.{name}" for module, names in listed(UNDOCUMENTED.read_text()) for name in names}
+    assert undocumented_names() == released
+
+
+@pytest.mark.parametrize(("path", "members"), listed(IMPORTED.read_text()))
+def test_a_class_that_a_release_exported_by_importing_it_keeps_its_members(path: str, members: list[str]) -> None:
+    found = resolve_name(path)
+    assert [member for member in members if not hasattr(found, member)] == []
+
+
 def is_kept(line: str) -> bool:
     """Return whether a pinned name is still stated, and takes the same parameters in the same positions."""
     module, path, *parameters = line.split()
@@ -333,19 +357,8 @@ def test_a_lost_name_or_parameter_is_noticed(line: str) -> None:
 
 @pytest.mark.parametrize(("path", "names"), listed(ARGUMENTS))
 def test_a_documented_argument_can_be_given(path: str, names: list[str]) -> None:
-    parts = path.split(".")
-    depth = next(depth for depth in range(len(parts), 0, -1) if _is_module(".".join(parts[:depth])))
-    found = import_module(".".join(parts[:depth]))
-    for part in parts[depth:]:
-        found = getattr(found, part)
+    found = resolve_name(path)
     assert [name for name in names if name not in signature(found).parameters] == []
-
-
-def _is_module(name: str) -> bool:
-    try:
-        return find_spec(name) is not None
-    except ModuleNotFoundError:
-        return False
 
 
 def test_receivers_of_signals_are_given_the_documented_arguments() -> None:
