@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -45,6 +45,12 @@ test-slow: $(INSTALLED)  ## All the others, JOBS=3 files at a time: real process
 
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)
+
+coverage: $(INSTALLED) $(WITH)coverage  ## The lines and branches that no test reaches, in any process: TESTS=tests/unit/raft JOBS=2.
+	rm -rf .cache/coverage
+	RAFTSQLITE_DEADLINE_FACTOR=$${RAFTSQLITE_DEADLINE_FACTOR:-4} $(BIN)/coverage run -m pytest --dist loadfile \
+	  -m "$(ORDINARY)" --numprocesses $(or $(JOBS),2) $(TESTS); status=$$?; \
+	  $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$status
 
 lock:  ## The newest releases that pyproject.toml admits, for all versions of Python, into constraints.txt.
 	$(PYTHON) -m venv .cache/lock
