@@ -65,3 +65,5 @@ SHARED_CLOCK_SINCE = 4
 """Members report their log time to each other."""
 
 # Version 5
+TABLE_DIGESTS_SINCE = 5
+"""A transaction whose changed rows cannot be recorded may carry a digest of whole tables."""

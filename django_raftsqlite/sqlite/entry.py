@@ -141,16 +141,20 @@ class ChangeFormat(enum.IntEnum):
     Such changes affect the order of SQLite's session extension but are not in the log, so replay's order could
     differ.
     """
+    TABLES = 3
+    """The kind of digest that hashes whole tables, for a trial whose changes could not be recorded."""
 
 
 class SeenChanges(NamedTuple):
     """A digest of the row changes that a transaction made in its trial run, which replay must reproduce.
 
     ``way`` is the format. ``digest`` has :data:`SEEN_BYTES` bytes, or is empty if ``way`` is COUNTED.
+    ``tables`` names the hashed tables if ``way`` is TABLES.
     """
 
     way: ChangeFormat
     digest: bytes
+    tables: tuple[str, ...] = ()
 
 
 SEEN_BYTES = 16
@@ -265,7 +269,11 @@ class Item(NamedTuple):
 
 def with_seen(item: Item, seen: SeenChanges) -> Item:
     """Wrap a transaction's item in a SEEN item, which adds a digest of the rows that the trial run changed."""
-    return Item(ItemKind.SEEN, bytes([item.kind, seen.way]) + seen.digest + item.payload)
+    head = bytes([item.kind, seen.way]) + seen.digest
+    if seen.way is ChangeFormat.TABLES:
+        names = "".join(f"{name}\0" for name in seen.tables).encode()
+        head += len(names).to_bytes(4, "big") + names
+    return Item(ItemKind.SEEN, head + item.payload)
 
 
 def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
@@ -280,9 +288,14 @@ def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
     except (IndexError, ValueError) as error:
         raise MalformedEntry(f"the digest of a transaction's changes cannot be decoded: {error}") from error
     end = 2 if way is ChangeFormat.COUNTED else 2 + SEEN_BYTES
+    seen = SeenChanges(way, item.payload[2:end])
+    if way is ChangeFormat.TABLES:
+        start = end + 4
+        end = start + int.from_bytes(item.payload[end:start], "big")
+        seen = seen._replace(tables=tuple(item.payload[start:end].decode(errors="replace").split("\0")[:-1]))
     if kind not in {ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION} or len(item.payload) < end:
         raise MalformedEntry(f"an item of the kind {kind.name} has an unexpected or truncated digest of changes")
-    return Item(kind, item.payload[end:]), SeenChanges(way, item.payload[2:end])
+    return Item(kind, item.payload[end:]), seen
 
 
 @dataclass(slots=True)

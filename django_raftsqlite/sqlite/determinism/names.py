@@ -29,7 +29,7 @@ _OPERATORS: Final = frozenset(
 """Keywords that call the function of the same name (https://sqlite.org/lang_expr.html)."""
 _BEFORE_TABLE: Final = frozenset({"exists", "from", "in", "into", "join", "references", "table", "update", "using"})
 _BEFORE_COLUMN_LIST: Final = frozenset({"exists", "into", "references", "table", "view"})
-_ACTION: Final = re.compile(r"\b(CASCADE|SET\s+(NULL|DEFAULT))\b", re.IGNORECASE)
+ACTION: Final = re.compile(r"\b(CASCADE|SET\s+(NULL|DEFAULT))\b", re.IGNORECASE)
 _EDGE: Final = Token("other", ";")
 
 
@@ -168,7 +168,7 @@ def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
         elif kind == "table":
             reading[table] |= used
             indexed[table] |= {name for name in used if name == collation(without_kind(name))}
-            for parent in text.words & tables if _ACTION.search(sql) else ():
+            for parent in text.words & tables if ACTION.search(sql) else ():
                 written[parent].add(table)
         else:
             written[table] |= text.words

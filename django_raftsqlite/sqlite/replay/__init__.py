@@ -6,6 +6,7 @@
 - ``draft`` holds the package's own state until COMMIT. That state includes the ``ledger`` of origins and outcomes,
   which ensures that each request is applied once, and the cluster's ``locks``.
 - ``digest`` records a transaction's changes for the running digest, and ``inserts`` is a faster way for one new row.
+  ``table_digest`` hashes whole tables if the changes cannot be recorded.
 - ``rowids`` detects tables that have used the largest rowid, after which SQLite picks rowids at random.
 - ``parts`` splits and reassembles a transaction that is too large for one entry.
 - ``restoring`` prepares, sends and reassembles the file of a restore.

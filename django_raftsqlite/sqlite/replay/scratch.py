@@ -9,7 +9,7 @@ from pathlib import Path
 import apsw
 
 from ...common.disks import free_bytes
-from ...common.protocols import COUNTS_SINCE, SEEN_SINCE
+from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -18,9 +18,10 @@ from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
 from ..sql.pragmas import StatePragmas
 from ..tables import read_place
-from ..text import DDL, DML, traits
+from ..text import DDL, DEFINING, DML, traits
 from .digest import MAX_MEMORY_BYTES, Recorder
 from .execution import run
+from .table_digest import ReachedTables
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
@@ -53,6 +54,8 @@ class Scratch:
         self._connection.set_commit_hook(lambda: True)
         self._pragmas = StatePragmas(self._connection)
         self._recorder = Recorder(self._connection)
+        self._has_foreign_functions = bool(self._connection.registry.foreign)
+        self._reached: ReachedTables | None = None
         self._records = self._disturbed = False
         self._changed_schema = False
         self._on_top = False
@@ -106,14 +109,19 @@ class Scratch:
     def record(self) -> None:
         """Enable the recording of changed rows for the transaction just begun, so that :meth:`seen` can hash them."""
         self._records = self._protocol >= SEEN_SINCE
+        compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
+        self._reached = ReachedTables(self._connection) if compares else None
 
     def seen(self) -> SeenChanges | None:
         """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.
 
-        Return None if no comparison is possible, as when the cluster's protocol is too old or the schema has changed.
+        Return None if there is nothing to compare, as when the cluster's protocol is too old.
         Raises apsw.InterruptError.
         """
-        return self._recorder.seen(disturbed=self._disturbed)
+        seen = self._recorder.seen(disturbed=self._disturbed)
+        if self._reached is not None and (seen is None or not seen.digest):
+            return self._reached.seen() or seen
+        return seen
 
     def _record_no_more(self) -> None:
         self._recorder.stop()
@@ -168,6 +176,8 @@ class Scratch:
         elif self._records and not self._recorder.recording and verb in DML:
             self._recorder.start(MAX_MEMORY_BYTES)
         try:
+            if self._reached is not None and (verb in DML or verb in DEFINING):
+                self._reached.note(statement.sql, verb)
             return run(self._connection, statement)
         except Exception as error:
             converted = convert_error(error)

@@ -35,6 +35,7 @@ from .execution import result_of, run
 from .inserts import Inserts, Target
 from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
+from .table_digest import hash_tables
 
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
@@ -213,7 +214,14 @@ class TransactionRunner:
             connection.counters.restart(marked=protocol >= COUNTS_SINCE)
             if transaction.groups:
                 return self._run_groups(position, transaction, suspected)
-            return self._run_in_savepoint(position, transaction, suspected)
+            decision = self._run_in_savepoint(position, transaction, suspected)
+            if decision.changed and seen and seen.tables and hash_tables(connection, seen.tables) != seen.digest:
+                self._undo()
+                return _different(
+                    f'other values in {", ".join(seen.tables):.200}; a function from OPTIONS["functions"] must give '
+                    "the same result each time"
+                )
+            return decision
 
         def undo() -> None:
             self._undo()
@@ -254,7 +262,8 @@ class TransactionRunner:
             return self._recorded(run, None)
         if seen is None:
             return self._one_row(run, transaction) or self._bounded(run)
-        return self._counted(run()) if seen.way is ChangeFormat.COUNTED else self._recorded(run, seen)
+        unrecorded = seen.way in {ChangeFormat.COUNTED, ChangeFormat.TABLES}
+        return self._counted(run()) if unrecorded else self._recorded(run, seen)
 
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
         """Run a transaction, and return the result with a hash of all changed rows.

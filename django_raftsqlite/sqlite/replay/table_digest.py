@@ -1,0 +1,84 @@
+"""The comparison of whole tables, for a transaction whose changed rows cannot be recorded.
+
+SQLite records no changes across DDL, and large changes take too much memory. SQLite's and Django's functions need no
+comparison, but a function of the project or of an extension may give each node another result.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from ..determinism.connections import Connection
+from ..determinism.names import ACTION, function, scan
+from ..entry import SEEN_BYTES, ChangeFormat, SeenChanges, pack
+from ..tables import PREFIX
+from ..text import quoted
+
+_TABLES = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY name"
+_STORED_COLUMNS = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden <> 2 ORDER BY cid"
+_VALUE = "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) ELSE {0} END"  # text may be invalid Unicode
+
+
+class ReachedTables:
+    """The tables and functions that a trial's writes may reach, judging by their SQL. Belongs to one trial."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._unscanned: set[str] = set()
+        self._words: set[str] = set()
+        self._calls: set[str] = set()
+
+    def note(self, sql: str, verb: str) -> None:
+        """Record a statement that is about to write."""
+        self._unscanned.add(sql)
+        if verb == "DROP":  # an earlier statement may have used the trigger, view or default that is dropped
+            self._scan()
+
+    def seen(self) -> SeenChanges | None:
+        """Return a hash of the reached tables, or None if no function of the project or an extension is reached."""
+        self._scan()
+        if self._calls.isdisjoint(map(function, self._connection.registry.foreign)):
+            return None
+        rows: Any = self._connection.execute(_TABLES).fetchall()
+        tables = tuple(
+            name for (name,) in rows if name.lower() in self._words and not name.startswith((PREFIX, "sqlite_"))
+        )
+        return SeenChanges(ChangeFormat.TABLES, hash_tables(self._connection, tables), tables)
+
+    def _scan(self) -> None:
+        """Scan the new statements, and follow the triggers, views and foreign key actions that they reach."""
+        for text in map(scan, self._unscanned):
+            self._calls |= text.names
+            self._words |= text.words
+        self._unscanned.clear()
+        calls, reaches = defaultdict[str, set[str]](set), defaultdict[str, set[str]](set)
+        rows: Any = self._connection.execute(
+            "SELECT type, tbl_name, sql FROM sqlite_schema WHERE type <> 'index' AND sql NOT NULL"
+        ).fetchall()
+        for kind, stored, sql in rows:
+            table, text = stored.lower(), scan(sql)
+            calls[table] |= text.names
+            if kind != "table":
+                reaches[table] |= text.words
+            elif ACTION.search(sql):
+                for parent in text.words:
+                    reaches[parent].add(table)
+        while reached := self._words & calls.keys():
+            for table in reached:
+                self._calls |= calls.pop(table)
+                self._words |= reaches[table]
+
+
+def hash_tables(connection: Connection, tables: Iterable[str]) -> bytes:
+    """Hash the stored values of the tables, with one row in memory at a time."""
+    digest = hashlib.blake2b(digest_size=SEEN_BYTES)
+    for table in tables:
+        digest.update(pack(table))
+        columns: Any = connection.execute(_STORED_COLUMNS, (table,)).fetchall()
+        if values := ", ".join(_VALUE.format(quoted(name)) for (name,) in columns):
+            for row in connection.execute(f"SELECT {values} FROM {quoted(table)} NOT INDEXED", can_cache=False):
+                digest.update(pack(row))
+    return digest.digest()
