@@ -34,7 +34,7 @@ SECTIONS = [
     (
         "Exceptions",
         "These are subclasses of `django.db.OperationalError`. The [list of errors](errors.md) has their texts.",
-        "errors.TransactionConflict errors.LeaseTimeout errors.Unavailable errors.CommitOutcomeUnknown "
+        "errors.TransactionConflict errors.LeaseTimeout errors.Unavailable() errors.CommitOutcomeUnknown "
         "errors.WriteAborted errors.HostLost errors.LockTimeout errors.LockLost",
     ),
     ("Locks", "See [locks](locks.md).", "locks.lock locks.Held():atomic,check"),
