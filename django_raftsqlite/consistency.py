@@ -9,16 +9,21 @@ from contextvars import ContextVar
 from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar, cast, overload
 
+from django.core.signals import request_finished, request_started
 from django.utils.connection import ConnectionDoesNotExist
 
 from .common.wording import listed
-from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState
+from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState, begin_request, end_request
 from .node.api import NodeConfig
 from .retrying import note_commit
 
 __all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+# Under ASGI too, Django calls synchronous receivers on the thread that runs the request's queries.
+request_started.connect(begin_request)
+request_finished.connect(end_request)
 
 
 class _Setting(NamedTuple):
@@ -50,6 +55,8 @@ class reads:
       :func:`~django_raftsqlite.session_token`, says; without either, as ``"local"``;
     - ``"bounded"``: at most ``max_staleness`` seconds behind (default: ``OPTIONS["max_staleness"]``), and as
       ``"session"`` within a request;
+    - ``"request"``: everything that was committed before the request, or the task of ``raft worker``, began;
+      elsewhere as ``"leader"``;
     - ``"leader"``: linearizable (ReadIndex, Raft thesis 6.4).
 
     ``reads(session=token)`` is short for ``reads("session", session=token)``. ``using`` names one alias; None means

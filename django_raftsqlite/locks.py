@@ -17,7 +17,7 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, gateway, locks
+from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, expire_barriers, gateway, locks
 from .gateway.connections import (
     check_at_commit,
     fenced,
@@ -211,6 +211,7 @@ class lock:
             return node.lock(self.name, lease=self.lease, wait=self.wait, claim=claim, given_up=given_up)
 
     def _hold(self, held: locks.Held) -> Held:
+        expire_barriers()  # The previous holder may have written to other databases, too.
         with self._mutex:
             self._held = held
         return Held(held, self.using)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from pathlib import Path
 from typing import Literal, NamedTuple, get_args
 
 from ..common.clock import monotonic
@@ -10,9 +12,11 @@ from ..node.api import Node
 from ..sqlite.tables import read_base
 from .reading import Readers
 
-Level = Literal["local", "session", "bounded", "leader"]
+Level = Literal["local", "session", "bounded", "request", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
 MIN_WAIT_SECONDS = 0.05
+REUSE_SECONDS = 0.05
+"""The time for which a request reuses the leader's answer, so that a view that polls or waits sees newer writes."""
 
 
 class SeenState:
@@ -43,7 +47,8 @@ class Freshness(NamedTuple):
     ``level``
         "local" reads this node's state, regardless of lag. "bounded" includes everything committed more than
         ``max_staleness`` seconds ago. "leader" includes everything committed before the read (linearizable).
-        "session" requires only ``seen``.
+        "request" includes everything committed before :func:`begin_request`, and equals "leader" outside of a
+        request. "session" requires only ``seen``.
     ``seen``
         The oldest state that the read may use, at every level except "local".
     """
@@ -54,6 +59,50 @@ class Freshness(NamedTuple):
 
 
 LOCAL = Freshness("local")
+
+
+class _Request(threading.local):
+    """The read barriers that this thread has passed since its request began.
+
+    The state belongs to a thread (or greenlet), as Django's connections do. A context variable would be inherited by
+    tasks that outlive the request. If requests share a thread, the beginning or end of each one discards all
+    barriers, so no request can rely on a barrier that is older than the request.
+    """
+
+    barriers: dict[Path, tuple[object, float]] | None = None
+    """For each database, the generation in which the barrier began, and its expiry. None outside of a request."""
+    generation = object()
+    """A token that all threads share, and that :func:`expire_barriers` replaces."""
+
+
+_request = _Request()
+
+
+def begin_request(**_signal: object) -> None:
+    """Begin a web request or a task on this thread, whose reads at the level "request" then share a read barrier."""
+    _request.barriers = {}
+
+
+def end_request(**_signal: object) -> None:
+    """End this thread's request."""
+    _request.barriers = None
+
+
+def expire_barriers() -> None:
+    """Make the next read at the level "request" ask the leader again, as it must after a wait for a lock.
+
+    This affects all requests of the process, because a request may wait on another thread than it reads on.
+    """
+    _Request.generation = object()
+
+
+def _pass_shared_barrier(node: Node, timeout: float) -> None:
+    barriers = {} if _request.barriers is None else _request.barriers
+    generation, database = _Request.generation, node.config.name
+    began_in, expires = barriers.get(database, (None, 0.0))
+    if began_in is not generation or monotonic() >= expires:
+        node.read_barrier(timeout=timeout)
+        barriers[database] = generation, monotonic() + REUSE_SECONDS
 
 
 def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -> None:
@@ -67,6 +116,8 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     deadline = monotonic() + timeout
     if level == "leader":
         node.read_barrier(timeout=timeout)
+    elif level == "request":
+        _pass_shared_barrier(node, timeout)
     elif level == "bounded":
         node.limit_staleness(max_staleness, timeout=timeout)
     if seen is None or seen.reached is not None:

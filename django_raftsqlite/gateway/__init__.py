@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_reader
-from ..dbapi.freshness import LOCAL, Freshness, SeenState
+from ..dbapi.freshness import LOCAL, Freshness, SeenState, begin_request, end_request, expire_barriers
 from ..node.api import Availability, Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
@@ -51,6 +51,9 @@ __all__ = [
     "SQLiteConnection",
     "SQLiteValue",
     "SeenState",
+    "begin_request",
+    "end_request",
+    "expire_barriers",
     "from_reader",
     "gateway",
     "memory_database",

@@ -20,7 +20,7 @@ from django.utils import timezone
 
 from ..common.clock import monotonic
 from ..errors import LockLost, WriteAborted
-from ..gateway import gateway
+from ..gateway import begin_request, end_request, gateway
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
@@ -316,9 +316,11 @@ class Worker:
         task_started.send(sender=type(task.get_backend()), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
         connection = connections[self._using]
+        begin_request()
         try:
             return normalize_json(task.call(*context, *result.args, **result.kwargs))
         finally:
+            end_request()
             if not connection.get_autocommit():
                 connection.close()
                 connection.connect()
