@@ -13,10 +13,11 @@ from django.core.signals import request_finished, request_started
 from django.db import connection, transaction
 from ledger.models import Event
 
-from django_raftsqlite import Unavailable, exceptions, lock, reads
+from django_raftsqlite import Unavailable, exceptions, reads
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.dbapi import freshness
 from django_raftsqlite.jobs.worker import Worker
+from django_raftsqlite.locks import lock
 from django_raftsqlite.node.registry import open_node
 
 pytestmark = pytest.mark.usefixtures("database")
