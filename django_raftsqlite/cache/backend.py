@@ -1,4 +1,4 @@
-"""The cache backend: Django's whole interface, and what projects know from django-redis."""
+"""The cache backend: Django's interface, plus the everyday methods of django-redis."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class GroupCache(StandardCache):
     # ---- patterns
 
     def keys(self, search: str, version: int | None = None) -> list[str]:
-        """Return the keys that fit a pattern."""
+        """Return the keys that match a pattern."""
         return list(self.iter_keys(search, version=version))
 
     def iter_keys(
@@ -82,7 +82,7 @@ class GroupCache(StandardCache):
         *,
         version: int | None = None,
     ) -> Iterator[str]:
-        """Yield the keys that fit a pattern. Each value is loaded, since an unreadable entry counts as missing."""
+        """Yield the keys that match a pattern. Each value is loaded, since an unreadable entry counts as missing."""
         prefix, glob = self._glob(search, version)
         local = process_cache(self._alias)
         with self._errors():
@@ -98,7 +98,7 @@ class GroupCache(StandardCache):
         *,
         itersize: int | None = None,  # noqa: ARG002
     ) -> int:
-        """Delete the keys that fit a pattern, and return how many entries that removed."""
+        """Delete the keys that match a pattern, and return the number of removed entries."""
         _, glob = self._glob(pattern, version)
         now = -1
         with suppress(exceptions.Error):
@@ -106,7 +106,7 @@ class GroupCache(StandardCache):
         return self._delete_like(glob, (DELETE_LIKE, (self._space, glob, now)))
 
     def _glob(self, pattern: str, version: int | None) -> tuple[str, str]:
-        """Return what the key function puts before each key, and the pattern for SQLite."""
+        """Return the prefix that the key function adds, and the pattern as a SQLite GLOB."""
         made = self.make_key(pattern, version=version)
         if not made.endswith(pattern):
             raise ValueError(
@@ -188,6 +188,6 @@ def group_caches() -> dict[str, str]:
 
 
 def watch_hosted_cache(using: str, **_: object) -> None:
-    """Let the host of a cache's node delete the keys that ended processes owe, even if it never uses the cache."""
+    """Make the hosting process retry the deletions of ended processes, even if it never uses the cache itself."""
     if using in group_caches().values():
         process_cache(using)

@@ -28,15 +28,14 @@ logger = logging.getLogger("django_raftsqlite.cache")
 
 
 class Lock:
-    """Keeps others from doing the same at the same time, as long as the work takes less than ``timeout`` seconds.
+    """A lock that avoids duplicate work, as long as the work takes less than ``timeout`` seconds.
 
-    A context manager, sync or async: it waits ``blocking_timeout`` seconds (None: forever) for its turn, and then
-    raises OperationalError. The entry ends after ``timeout``, whether the holder is done or not, so that the lock of
-    a machine that died is free again. So it saves work that is done twice; it does not protect data. Nothing keeps
-    a holder from writing whose time was over: that is what ``select_for_update()`` is for.
+    As a context manager, sync or async, it waits for ``blocking_timeout`` seconds (None: forever), and then raises
+    OperationalError. The lock expires after ``timeout`` even if its holder is still working, so a dead machine cannot
+    keep it. A holder can still write after the expiry, so protect data with ``select_for_update()`` instead.
 
-    Threads and tasks may share the object, and each keeps the token that it acquired with. One that has no token
-    acts for the latest holder, unless ``thread_local`` is True.
+    Threads and tasks may share the object, and each keeps the token that it acquired the lock with. A caller without
+    a token acts for the latest holder, unless ``thread_local`` is True.
     """
 
     def __init__(
@@ -62,7 +61,7 @@ class Lock:
         self._version = version
         self._tokens: dict[object, int] = {}
 
-    # ---- taking it
+    # ---- acquiring
 
     def acquire(
         self,
@@ -71,7 +70,7 @@ class Lock:
         blocking_timeout: float | None = None,
         token: str | bytes | None = None,
     ) -> bool:
-        """Take the lock, and return False if its turn did not come. The arguments override the lock's own."""
+        """Take the lock, and return False if it was not free in time. The arguments override the lock's own."""
         mine = _number(token)
         for pause in self._pauses(sleep, blocking, blocking_timeout):
             if pause:
@@ -112,7 +111,7 @@ class Lock:
             yield min(self.sleep if sleep is None else sleep, left / 1000)
 
     def _try(self, mine: int, cancelled: threading.Event) -> bool:
-        if self._cache._look(self.name)[0] is not None:  # a look costs the group nothing
+        if self._cache._look(self.name)[0] is not None:  # a local read costs the cluster nothing
             return False
         try:
             added = self._cache._put_if(ADD, self._key, mine, self.timeout, self._version, lasting=True)
@@ -128,7 +127,7 @@ class Lock:
             self._abandon(mine)
         return added
 
-    # ---- holding it
+    # ---- holding
 
     def locked(self) -> bool:
         """Return whether anybody holds the lock, as far as this machine knows."""
@@ -164,15 +163,15 @@ class Lock:
             raise OperationalError(f"cache.lock({self._key!r}) cannot be extended: it is not held, or has expired")
         return True
 
-    # ---- giving it back
+    # ---- releasing
 
     def release(self) -> bool:
-        """Give the lock back; return False if it was not held, or its time was over."""
+        """Release the lock. Return False if the lock was not held, or had expired."""
         mine = self._token(forget=True)
         return mine is not None and self._give_back(mine)
 
     async def arelease(self) -> bool:
-        """See release(). The lock is given back even if the task is cancelled meanwhile."""
+        """See release(). The lock is released even if the task is cancelled meanwhile."""
         mine = self._token(forget=True)
         if mine is None:
             return False
@@ -198,7 +197,7 @@ class Lock:
         done = self._cache._execute([asked], [(self._cache._space, self.name)])
         return done is not None and bool(done[-1].rows)
 
-    # ---- whose it is
+    # ---- ownership
 
     def _caller(self) -> object:
         if self.thread_local is False:

@@ -18,7 +18,7 @@ MAX_VALUE_BYTES = 8 * MIB
 """The default size of the largest value."""
 
 SESSIONS = "django.contrib.sessions."
-"""What the keys of Django's own session engines begin with."""
+"""The key prefix of Django's own session engines."""
 
 NAMES = ("wait", "MAX_BYTES", "MAX_VALUE_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
 
@@ -53,7 +53,7 @@ def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
 
 
 def alias_of(location: object) -> str:
-    """The database that a cache's LOCATION stands for."""
+    """Return the database alias for a cache's LOCATION."""
     return str(location or "cache")
 
 
@@ -66,7 +66,7 @@ class SessionKeys(NamedTuple):
 
 @cache
 def session_keys(engine: str) -> SessionKeys:
-    """Return what the keys of a session engine begin with."""
+    """Return the key prefixes of a session engine."""
     standard = import_module(f"{SESSIONS}backends.cache").SessionStore
     if engine.startswith(SESSIONS):
         return SessionKeys((SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ())

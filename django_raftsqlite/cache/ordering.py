@@ -1,8 +1,8 @@
-"""Cause before effect: whoever sees a cache write also sees what its author had committed to the site's database.
+"""Causal order: a process that sees a cache write also sees its author's earlier commits to the site's database.
 
-The two are separate groups, so a machine may apply "delete the key" before "update the row", and fill the cache with
-the old row. To prevent that, each write raises a *mark*: the position of the author's database. A process that has
-read the cache reaches the mark before it next reads that database. If it cannot, it stores nothing.
+The two are separate clusters, so a machine may apply "delete the key" before "update the row", and fill the cache
+with the old row. To prevent that, each write raises a *mark*: the position of the author's database. A process that
+has read the cache reaches the mark before it next reads that database. If it cannot, it stores nothing.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ _missed: ContextVar[frozenset[Marks]] = ContextVar("django_raftsqlite.cache.miss
 
 
 class Miss(NamedTuple):
-    """What was known at a miss: the count of stale reads, and tests of whether an old snapshot was read since."""
+    """The state at a cache miss: the count of stale reads, and tests of whether an old snapshot was read since."""
 
     stale_reads: int
     old_snapshots: Sequence[Callable[[], bool]]
 
 
 class Marks:
-    """A process's side of the marks in one cache database.
+    """This process's access to the marks in one cache database.
 
-    Any thread may use it; where two race, a check is repeated. Each read of the cache assigns a new object to
-    ``seen``, which is all that a hit pays. ``send`` queues statements for the cache's group.
+    Any thread may use the object; a race only repeats a check. Each read of the cache assigns a new object to
+    ``seen``, which is the only cost of a hit. ``send`` queues statements for the cache's cluster.
     """
 
     def __init__(self, alias: str, store: Store, outage: Outage, send: Callable[[list[Asked]], object]) -> None:
@@ -62,7 +62,7 @@ class Marks:
     # ---- writers
 
     def raised(self) -> list[Asked]:
-        """Return the statements that raise the marks to what this process can have committed or read."""
+        """Return the statements that raise the marks to the newest state that this process may have used."""
         statements: list[Asked] = []
         for alias in list(used_databases):
             with suppress(Error):  # nothing was read or written there lately
@@ -77,7 +77,7 @@ class Marks:
         return statements
 
     def may_store(self, miss: Miss | None) -> bool:
-        """Return False if a value may come from a state of the site that is older than the cache knows."""
+        """Return False if a value may come from a state of the site's database that is older than the mark."""
         if miss is not None and (miss.stale_reads != self._stale_reads or any(read() for read in miss.old_snapshots)):
             return False
         return all(self._catch_up(alias, wait=False) for alias in list(self._behind))
@@ -85,7 +85,7 @@ class Marks:
     # ---- readers
 
     def missed(self, transactions: Sequence[Any]) -> Miss:
-        """Note a miss. ``transactions`` are the caller's connections that are within one."""
+        """Record a miss. ``transactions`` are the caller's connections with an open transaction."""
         snapshots = {each.alias: found for each in transactions if (found := snapshot(each)) is not None}
         if not snapshots:
             # Under the write lease, reads see the newest state anyway, and must not wait.

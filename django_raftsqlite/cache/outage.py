@@ -1,4 +1,4 @@
-"""How long a page waits for the cache's group: as long as a slow one needs, and briefly for one that is down."""
+"""Outage detection: a request waits for a slow cache cluster, but only briefly for one that is down."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from .store import Store
 BRIEF_SECONDS = 0.2
 """Seconds that a caller waits before it asks whether there is a leader."""
 SILENT_SECONDS = 0.42
-"""Seconds after which it asks again: by then, the node has noticed a leader that went silent."""
+"""Seconds after which the caller asks again. By then, the node has noticed a leader that went silent."""
 CHECK_INTERVAL_MS = 50
 """Milliseconds, at least, between two such questions during an outage."""
 
 
 class Outage:
-    """Whether the group is known not to answer. Any thread; where two race, one more question is asked."""
+    """Tracks whether the cluster is known to be down. Any thread may use it; a race only repeats a check."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -24,7 +24,7 @@ class Outage:
         self._has_answered = False
 
     def lasts(self) -> bool:
-        """Return whether somebody has waited in vain, and the node still has no leader."""
+        """Return whether an earlier wait has failed, and the node still has no leader."""
         ask_at = self._ask_at
         if ask_at is None:
             return False
@@ -34,7 +34,7 @@ class Outage:
         return False
 
     def end(self) -> None:
-        """Note that the group has answered."""
+        """Note that the cluster has answered."""
         self._ask_at = None
         self._has_answered = True
 

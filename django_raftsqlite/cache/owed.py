@@ -1,7 +1,7 @@
-"""Keys that the group must still delete, in files of the node's folder, so that they outlive their process.
+"""Pending cache deletions ("owed" keys), kept in files in the node's folder so that they outlive their process.
 
-Each process that owes something has one file, and holds a lock on it. A file without a lock is an orphan, which any
-other process of the machine takes over.
+Each process with pending deletions has one file, and holds a lock on it. A file without a lock is an orphan, which
+any other process of the machine takes over.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ..common import files
 logger = logging.getLogger("django_raftsqlite.cache")
 
 Key = tuple[str, str | None]
-"""Space and key; None stands for all keys of a space that were not changed since, but for lasting ones."""
+"""A space and a key. None stands for all of the space's keys, except lasting ones and those changed since."""
 
 SUFFIX = ".owed"
 
@@ -36,7 +36,7 @@ class OwedFile:
         self._failing = False
 
     def add(self, keys: Collection[Key]) -> None:
-        """Write keys down. If the disk refuses them, only this process knows them."""
+        """Record keys in the file. If the write fails, they are kept only in this process's memory."""
         new = [key for key in keys if key not in self._keys]
         self._keys.update(new)
         if not new or self._folder is None:
@@ -55,7 +55,7 @@ class OwedFile:
             self._failing = True
 
     def discard(self, keys: Collection[Key]) -> None:
-        """Forget keys that the group has heard about, and remove the file with the last of them."""
+        """Forget keys that the cluster has written or deleted, and remove the file when no key is left."""
         self._keys.difference_update(keys)
         if not self._keys:
             self._remove()

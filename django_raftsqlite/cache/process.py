@@ -84,7 +84,7 @@ class ProcessCache:
         self._alias = alias
         self._elapsed = store.time if store.wall_clock else uptime
         self._outage = Outage(store)
-        self.marks = Marks(alias, store, self._outage, partial(self._hand_over, {}))
+        self.marks = Marks(alias, store, self._outage, partial(self._enqueue, {}))
         self._newest = self._follow_at = self._log_at = 0
         self._ahead = -(2**62)
         self._ready = self._closed = False
@@ -101,7 +101,7 @@ class ProcessCache:
         if store.folder is not None:
             adopt_orphans(store.folder, self._adopt)
             store.on_close(self.close)
-            threading.Thread(target=self._repay, name="raftsqlite-cache", daemon=True).start()
+            threading.Thread(target=self._retry_deletions, name="raftsqlite-cache", daemon=True).start()
 
     def close(self) -> None:
         """End the thread, and leave what is still owed to another process of this machine."""
@@ -134,7 +134,7 @@ class ProcessCache:
         """Return what is kept of these keys."""
         found: dict[str, Stored] = {}
         left: list[str] = []
-        joined = self._callers() if self._joined else None
+        joined = self._joined_transaction() if self._joined else None
         for key in keys:
             change = self._changed(space, key) if self._changes else None
             if joined is not None and joined.has(space, key):
@@ -166,7 +166,7 @@ class ProcessCache:
 
     def candidates(self, space: str, glob: str) -> Iterator[str]:
         """Yield each key that fits an SQLite pattern and may have an entry."""
-        joined = self._callers()
+        joined = self._joined_transaction()
         written = [key for where, key in (joined.keys if joined else ()) if where == space and key]
         pending = {key for key in (*self.pending(space), *written) if apsw.strglob(glob, key) == 0}
         yield from pending
@@ -221,13 +221,13 @@ class ProcessCache:
     def _changed(self, space: str, key: str) -> Change | None:
         return self._changes.get((space, key)) or self._changes.get((space, None))
 
-    def _callers(self) -> Joined | None:
+    def _joined_transaction(self) -> Joined | None:
         """Return the caller's transaction, if it has cache writes."""
         transaction = writing_transaction(self.store.folder) if self._joined else None
         return None if transaction is None else self._joined.get(transaction.id)
 
     def _written_by_caller(self, space: str, key: str) -> Joined | None:
-        joined = self._callers()
+        joined = self._joined_transaction()
         return joined if joined is not None and joined.has(space, key) else None
 
     def _log_time(self) -> int:
@@ -294,7 +294,7 @@ class ProcessCache:
             if any(key is None for _, key in deletions):
                 joined.globs.clear()
             changes = {key: Change(None) for key in deletions}
-            if self._hand_over(changes, list(deletions.values())) is None:
+            if self._enqueue(changes, list(deletions.values())) is None:
                 self.owe(changes, "too many writes are waiting")
 
         joined.transaction.on_rollback(repeat)
@@ -313,7 +313,7 @@ class ProcessCache:
                 while True:
                     latest = self._latest
                     ahead = None if latest is None or latest.done() else latest
-                    if (sent := self._hand_over(changes, statements)) is not None:
+                    if (sent := self._enqueue(changes, statements)) is not None:
                         return sent
                     if (latest is self._latest) if ahead is None else not self._await(ahead):
                         break
@@ -324,7 +324,7 @@ class ProcessCache:
         """Wait until this node has applied a write, and return the results. Never raises; None if it was dropped."""
         changes, statements, answers = sent
         if not self._await(answers):
-            # It may still arrive, after what others have written meanwhile. So its keys are deleted behind it.
+            # The write may still arrive and overwrite newer values, so its keys are deleted after it.
             if not answers.cancel():
                 self._drop(changes, "its cluster does not respond")
             return None
@@ -379,7 +379,7 @@ class ProcessCache:
 
         return done(0.0) or self._outage.wait(done, self.store.timeout)
 
-    def _hand_over(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
+    def _enqueue(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
         """Queue a write, or return None if there is no room."""
         with self._lock:
             try:
@@ -394,7 +394,7 @@ class ProcessCache:
 
     def _settle(self, key: Key) -> None:
         """Return when the group knows what was sent about a key. Raises Unavailable."""
-        for _ in range(2):  # what was sent may be dropped; then it is to be deleted
+        for _ in range(2):  # the earlier write may be dropped, and its key must then be deleted
             if key in self._owed and not self._delete_dropped():
                 break
             change = self._changes.get(key)
@@ -479,7 +479,7 @@ class ProcessCache:
         with self._lock:
             self.owe([key for key in keys if key not in self._changes], None)
 
-    def _repay(self) -> None:
+    def _retry_deletions(self) -> None:
         """Keep deleting what this process owes, and what processes that have ended owed."""
         while not self._closed and self.store.folder is not None:
             adopt_orphans(self.store.folder, self._adopt)
@@ -507,7 +507,7 @@ class ProcessCache:
                     spaces.setdefault(space, []).append(key)
             for space, keys in spaces.items():
                 statements += deletes(space, keys)
-            return not statements or self._hand_over(owed, marks + statements) is not None
+            return not statements or self._enqueue(owed, marks + statements) is not None
 
 
 def _error_of(answers: futures.Future[list[Answer]]) -> BaseException | None:

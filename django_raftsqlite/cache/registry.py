@@ -31,7 +31,7 @@ def _open(alias: str, in_memory: bool) -> ProcessCache:
 
 
 def wrapper_of(alias: str) -> Any:
-    """This thread's wrapper of the database in which a cache is, not connected. Raises ImproperlyConfigured."""
+    """Return this thread's wrapper of a cache's database, without connecting. Raises ImproperlyConfigured."""
     found: Any = connections[alias] if alias in connections.settings else None
     if found is None or not has_node(found):
         raise ImproperlyConfigured(

@@ -1,4 +1,4 @@
-"""After a restore of the site's database, the cached values describe rows that no longer exist."""
+"""Empties the caches after a restore, because their values describe rows that no longer exist."""
 
 from __future__ import annotations
 

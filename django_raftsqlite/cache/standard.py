@@ -48,7 +48,7 @@ logger = logging.getLogger("django_raftsqlite.cache")
 MOST_MISSES = 10_000
 """Misses that a cache object remembers until their keys are set."""
 _MAX_TIMEOUT_MS = 2**53
-"""Milliseconds."""
+"""The longest timeout of an entry."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -60,7 +60,7 @@ _portable = re.compile(r"[^\x00-\x20\x7f]{1,250}").fullmatch
 
 
 class Kept(NamedTuple):
-    """A value as its statement has it."""
+    """A value as the parameters of its statement."""
 
     size: int
     lasting: int
@@ -83,7 +83,7 @@ class StandardCache(BaseCache):
         self._misses: dict[str, Miss] = {}
 
     def validate_key(self, key: str) -> None:
-        """As Django does, at a fraction of the time for keys that are in order."""
+        """Validate a key as Django does, with a fast path for valid keys."""
         if _portable(key) is None:
             super().validate_key(key)
 
@@ -103,7 +103,7 @@ class StandardCache(BaseCache):
         else:
             try:
                 stored = local.get(self._space, name, lasting=session)
-            except exceptions.Error:  # a page needs no cache
+            except exceptions.Error:  # a request can continue without the cache
                 stored = None
         value = MISSING if stored is None else self._values.load(name, stored)
         local.count(1, found=value is not MISSING)
@@ -132,10 +132,10 @@ class StandardCache(BaseCache):
         return values
 
     def _get_newest(self, local: ProcessCache, name: str, *, session: bool) -> Stored | None:
-        """As the user of this request has left it, on whatever node. Raises only for a session.
+        """Read an entry as this request's user last wrote it, on any node. Raises only for a session.
 
-        Django takes a session that cannot be read for one that has ended, and deletes its cookie. So the middleware
-        is told, which then answers in the place of the view.
+        Django treats an unreadable session as ended, and deletes its cookie. So the error is also passed to the
+        middleware, which replaces the view's response.
         """
         try:
             with self._errors():
@@ -150,13 +150,13 @@ class StandardCache(BaseCache):
             raise
 
     def _missed(self, local: ProcessCache, names: Collection[str]) -> None:
-        """Remember what is needed to tell whether the values for these keys come from old rows."""
+        """Record misses, so that a later ``set`` can tell whether its value may come from stale rows."""
         if len(self._misses) > MOST_MISSES:
             self._misses = dict([*self._misses.items()][-MOST_MISSES // 2 :])
         self._misses.update(dict.fromkeys(names, local.marks.missed(open_transactions())))
 
     def _look(self, name: str, *, lasting: bool = False) -> tuple[Stored | None, list[Asked]]:
-        """Return this machine's entry if it is readable, and otherwise the statement that removes exactly that."""
+        """Return the local entry if it can be loaded, and otherwise a statement that removes exactly that value."""
         try:
             stored = process_cache(self._alias).get(self._space, name, lasting=lasting)
         except exceptions.Error:
@@ -165,7 +165,7 @@ class StandardCache(BaseCache):
             return stored, []
         return None, [(RELEASE, (self._space, name, stored))]
 
-    # ---- writes that a page can do without
+    # ---- writes that may be dropped
 
     def set(  # type: ignore[override]  # it returns something with nx and xx
         self,
@@ -201,7 +201,7 @@ class StandardCache(BaseCache):
         return self._put(data, SET, timeout, version)[0]
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        """See BaseCache. Of the threads of a process that miss a value at the same time, one computes it.
+        """See BaseCache. If several threads of a process miss a key at the same time, only one computes the value.
 
         If several processes do, the first one's value stays.
         """
@@ -272,13 +272,13 @@ class StandardCache(BaseCache):
         return there
 
     def clear(self) -> None:
-        """See BaseCache: all that has this KEY_PREFIX."""
+        """Delete all entries with this cache's KEY_PREFIX."""
         self._delete_like("*", (CLEAR, (self._space,)))
 
     def _delete_like(self, glob: str, asked: Asked) -> int:
         """Run a statement that deletes the keys of a pattern, and return their number if it is known."""
         for work in self._after_commit():
-            work.repeat(self._delete_passing, [glob])
+            work.repeat(self._delete_evictable, [glob])
         local, everything = process_cache(self._alias), (self._space, None)
         joined = local.join([everything])
         if joined is None:
@@ -295,11 +295,11 @@ class StandardCache(BaseCache):
             with self._errors():
                 local.keep_deleted(joined, keys, value)
 
-    def _delete_passing(self, globs: list[str]) -> None:
+    def _delete_evictable(self, globs: list[str]) -> None:
         self._delete_unknown([(DELETE_PASSING_LIKE, (self._space, glob)) for glob in globs])
 
     def _delete_unknown(self, statements: list[Asked]) -> int:
-        """Delete keys whose names are not known here. Until the group has done it, the whole cache is hidden."""
+        """Delete keys whose names are not known here. Until the cluster has done it, the whole cache is hidden."""
         local, holders = process_cache(self._alias), self._lease_holders()
         done: Written
         if self._wait is not None and not self._holds_own(holders):
@@ -312,7 +312,7 @@ class StandardCache(BaseCache):
         return done[-1].rowcount if isinstance(done, list) else 0
 
     def _put(self, data: Mapping[Any, Any], sql: str, timeout: Any, version: int | None) -> tuple[list[Any], Written]:
-        """Write values. Return the keys of those that were refused, and what became of the others."""
+        """Write values. Return the refused keys, and the outcome of the write."""
         local = process_cache(self._alias)
         milliseconds = self._milliseconds(timeout)
         end = local.end(milliseconds)
@@ -361,18 +361,18 @@ class StandardCache(BaseCache):
             return local.wait(sent) or False
         return True
 
-    # ---- writes whose answer counts
+    # ---- writes whose result the caller needs
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        """See BaseCache. Of all nodes, one gets True. Raises django.db.OperationalError without a leader."""
+        """See BaseCache. Only one caller on all nodes gets True. Raises OperationalError without a leader."""
         return bool(self._put_if(ADD, key, value, timeout, version))
 
     def _put_if(
         self, sql: str, key: Any, value: Any, timeout: Any, version: int | None, *, lasting: bool = False
     ) -> bool | None:
-        """Run ADD or UPDATE, and return whether it wrote; None while the group takes nothing yet.
+        """Run ADD or UPDATE, and return whether it wrote, or None if the cluster's protocol has no cache.
 
-        ``lasting``: the entry is not thrown out before it ends.
+        A ``lasting`` entry is not evicted before it expires.
         """
         name = self.make_and_validate_key(key, version=version)
         kept = self._keep(key, name, value, lasting=lasting)
@@ -394,7 +394,7 @@ class StandardCache(BaseCache):
         return None if done is None else bool(done[-1].rows)
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        """See BaseCache; the entry ends when it would have. Raises OverflowError beyond 64 bits."""
+        """See BaseCache. The entry keeps its expiry time. Raises OverflowError beyond 64 bits."""
         name = self.make_and_validate_key(key, version=version)
         local = process_cache(self._alias)
         place = self._space, name
@@ -403,7 +403,7 @@ class StandardCache(BaseCache):
                 done = self._execute([(INCREASE, (delta, *place, delta))], [place], depends=True)
                 if done is not None and done[-1].rows:
                     return done[-1].rows[0][0]
-            # What was sent before is applied by now.
+            # Earlier writes are applied by now.
             with self._errors():
                 stored = local.get(*place, lasting=local.join([place]) is not None)
             value = MISSING if stored is None else self._values.load(name, stored)
@@ -417,7 +417,7 @@ class StandardCache(BaseCache):
             if done is not None and done[-1].rows:
                 return result
 
-    # ---- what they share
+    # ---- shared helpers
 
     def _is_session(self, key: Any) -> bool:
         return type(key) is str and key.startswith(self._sessions)
@@ -426,7 +426,10 @@ class StandardCache(BaseCache):
         return type(key) is str and key.startswith(self._own_sessions)
 
     def _lease_holders(self) -> list[Any]:
-        """Return the caller's connections whose write lease forbids waiting. A TestCase's holds up nobody else."""
+        """Return the caller's connections that hold a write lease, and so must not wait for a cache write.
+
+        A TestCase's transaction counts only on the cache's own database, because it delays no other writer.
+        """
         return [
             each
             for each in open_transactions()
@@ -448,7 +451,7 @@ class StandardCache(BaseCache):
         return None if seconds is None else int(max(min(seconds * 1000, _MAX_TIMEOUT_MS), 0))
 
     def _keep(self, key: Any, name: str, value: Any, *, lasting: bool = False) -> Kept | None:
-        """Return the value as it is written; None if it is too large, or may come from old rows."""
+        """Serialize a value. Return None if it is too large, or may come from stale rows."""
         stored = self._values.dump(name, value)
         size = self._size(name, stored)
         session = self._is_session(key)
@@ -477,8 +480,11 @@ class StandardCache(BaseCache):
     def _execute(
         self, statements: list[Asked], keys: Collection[Key], *, seen: bool | None = None, depends: bool = False
     ) -> list[Result] | None:
-        """Write these keys, and return the results. ``seen``: by the same user, on every node. ``depends``: what
-        there is for the keys decides."""
+        """Write these keys, and return the results.
+
+        With ``seen``, the same user sees the write on every node. ``depends`` means that the outcome depends on the
+        keys' current values.
+        """
         local = process_cache(self._alias)
         with self._errors():
             if (joined := local.join(keys)) is not None:
@@ -490,10 +496,10 @@ class StandardCache(BaseCache):
         return done
 
     def _errors(self) -> Any:
-        """Raises django.db's exceptions in the place of the driver's."""
+        """Return a context manager that translates the driver's exceptions to those of django.db."""
         return connections[self._alias].wrap_database_errors
 
-    # ---- the same, awaited, where BaseCache would do it in several steps
+    # ---- async methods for which BaseCache would take several steps
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """See get_many()."""

@@ -1,7 +1,7 @@
-"""The cache's table, and all that is asked of it.
+"""The cache's tables and SQL statements.
 
-Times are log time (`raftsqlite_time()`), so that an entry ends on all nodes at once, whatever their clocks say. What
-writes is plain (:mod:`~..sqlite.sql.direct_writes`): it needs no write lease.
+Times are log time (`raftsqlite_time()`), so that an entry expires on all nodes at once, whatever their clocks say.
+All writes are direct (:mod:`~..sqlite.sql.direct_writes`), and need no write lease.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from typing import Any
 from ..gateway import ENTRY_TIME, OwnTable
 
 Stored = int | bytes
-"""A value as it lies in the table: ints as they are, so that SQL can add to them."""
+"""A value in the table. Integers are not pickled, so that SQL can add to them."""
 Asked = tuple[str, tuple[Any, ...]]
 
 
 TABLE = "raftsqlite_cache"
 ENTRIES = OwnTable(
     TABLE,
-    # `value` is the last one: what lies before a long value is read without it.
+    # `value` comes last, so that SQLite can read the other columns without reading a long value.
     """CREATE TABLE IF NOT EXISTS raftsqlite_cache(
             id INTEGER PRIMARY KEY,
             space TEXT NOT NULL,
@@ -36,7 +36,7 @@ ENTRIES = OwnTable(
     "CREATE INDEX IF NOT EXISTS raftsqlite_cache_written ON raftsqlite_cache(space, written, size, expires)"
     " WHERE lasting = 0",
 )
-"""``lasting`` entries (sessions) are not thrown out before they end."""
+"""The table of entries. ``lasting`` entries (sessions and locks) are not evicted before they expire."""
 MARKS = OwnTable(
     "raftsqlite_cache_marks",
     """CREATE TABLE IF NOT EXISTS raftsqlite_cache_marks(
@@ -117,17 +117,17 @@ _COUNTS = (1, 10, 100)
 
 
 def deletes(space: str, keys: Sequence[str]) -> list[Asked]:
-    """Statements that delete these keys. Each returned row says whether its entry was still alive."""
-    return _of_some(_DELETE, space, keys)
+    """Return statements that delete these keys. Each of their rows says whether the entry was unexpired."""
+    return _in_chunks(_DELETE, space, keys)
 
 
 def looks(space: str, keys: Sequence[str]) -> list[Asked]:
-    """SELECTs of these keys, each row led by its own."""
-    return _of_some(_GET_MANY, space, keys)
+    """Return SELECTs for these keys. Each of their rows begins with the key."""
+    return _in_chunks(_GET_MANY, space, keys)
 
 
-def _of_some(sql: str, space: str, keys: Sequence[str]) -> list[Asked]:
-    """A few texts do for any number of keys, the last of which may be named twice: SQLite need not parse new ones."""
+def _in_chunks(sql: str, space: str, keys: Sequence[str]) -> list[Asked]:
+    """Split keys into statements of a few fixed sizes, padded with the last key, so that SQLite can reuse them."""
     asked = []
     for start in range(0, len(keys), _COUNTS[-1]):
         some = keys[start : start + _COUNTS[-1]]

@@ -1,4 +1,4 @@
-"""Where the cache's table is: on this machine's node."""
+"""Access to the cache's table on this machine's node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Batches(Protocol):
 
 
 class Store(Protocol):
-    """Where the table is.
+    """The storage of the cache's table.
 
     ``folder`` is the node's, or None if there is no node. ``alone``: no other machine shares the table.
     ``wall_clock``: entries expire by `time.time()`, which a test may freeze or move in both directions.
@@ -54,7 +54,7 @@ class Store(Protocol):
         """Return the log time as of now. Raises PEP 249's exceptions."""
 
     def catch_up(self) -> None:
-        """Return when what the user of this request has seen can be read."""
+        """Wait until this node has all writes that this request's user has seen."""
 
     def read_barrier(self, timeout: float) -> None:
         """Return when every write that has returned on any machine can be read. Raises PEP 249's exceptions."""
@@ -66,20 +66,20 @@ class Store(Protocol):
         """Call a function when the store is closed."""
 
     def wrote(self) -> None:
-        """The user of this request is to read what was written, wherever the next request arrives."""
+        """Record a write in the user's session token, so that their next request sees it on any node."""
 
     def has_protocol(self) -> bool:
-        """Return whether the group uses a protocol that has the cache. Raises PEP 249's exceptions."""
+        """Return whether the cluster uses a protocol that has the cache. Raises PEP 249's exceptions."""
 
     def awaits_protocol(self) -> bool:
-        """Return whether the group is about to use the protocol that it lacks."""
+        """Return whether the cluster is about to use the protocol that it lacks."""
 
     def note(self, what: str, count: int = 1) -> None:
-        """Count something for the metrics."""
+        """Add to a counter of the metrics."""
 
 
 class NodeStore:
-    """The table on this machine's node, read without a Django connection: no transaction has a part in it."""
+    """The table on this machine's node. Reads use no Django connection, so they are outside any transaction."""
 
     wall_clock = False
 
@@ -113,7 +113,7 @@ class NodeStore:
         return self._read(self._node.log_time)
 
     def _read(self, read: Callable[..., T], *arguments: object) -> T:
-        """Read the node's file. While the node cannot be read, nobody waits for it again and again."""
+        """Read the node's file. After a failure, reads fail at once for a while, instead of each waiting."""
         if self._trouble is not None and uptime() < self._again:
             raise Unavailable(*self._trouble)
         try:

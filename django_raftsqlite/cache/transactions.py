@@ -1,4 +1,4 @@
-"""What the cache does when the caller's transaction has committed."""
+"""Cache work that is postponed until the caller's transaction has committed."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ class AfterCommit:
         connection.on_commit(self._run, robust=True)
 
     def wait_for(self, local: ProcessCache, sent: Sent) -> None:
-        """Wait for a write then: now, the transaction holds up all other writers."""
+        """Postpone the wait for a write until after COMMIT, because the transaction blocks all other writers."""
         self._sent.append((local, sent))
 
     def repeat(self, delete: Delete, names: Iterable[str]) -> None:
-        """Delete entries again: until COMMIT, others can fill them from the old rows."""
+        """Delete entries again after COMMIT, because until then other requests can fill them from the old rows."""
         self._deleted.setdefault(delete, set()).update(name for name in names if name not in self._claimed)
 
     def keep(self, delete: Delete, names: Iterable[str]) -> None:

@@ -1,4 +1,4 @@
-"""What is thrown away as a cache is written to: what has expired, and the oldest where there is too much."""
+"""Eviction: writes remove expired entries, and the oldest entries of a full cache."""
 
 from __future__ import annotations
 
@@ -9,18 +9,17 @@ from ..gateway import uptime
 from .statements import BURY, EXPIRED, FILLED, OLDEST, Asked, deletes
 
 CHECK_INTERVAL_MS = 1000
-"""Milliseconds, at least, between two looks at what others wrote."""
+"""The least milliseconds between two checks of the cache's size."""
 AT_ONCE = 1000
-"""Entries that one write removes, and more if it is large itself."""
+"""The number of entries that one write may remove. A large write may remove more."""
 SHARE = 16
-"""A process looks again when it has written this fraction of the size limit, since others fill the same room."""
+"""A process checks the size again after writing 1/SHARE of the limit, since other processes write too."""
 ROW = 100
-"""Bytes that an entry takes besides its key and its value, more or less."""
+"""The approximate bytes that an entry takes besides its key and value."""
 
 
 class Limits(NamedTuple):
-    """How many entries and bytes a space may have, and which share of the entries goes when there are too many: one
-    of so many, or all for 0."""
+    """The most entries and bytes of a space. With too many entries, 1/``share`` of them are evicted, or all for 0."""
 
     entries: float
     size: int
@@ -28,7 +27,7 @@ class Limits(NamedTuple):
 
 
 class _Room:
-    """What may be written until somebody looks again."""
+    """The entries and bytes that may be written before the next check of the size."""
 
     __slots__ = ("entries", "size", "until")
 
@@ -39,9 +38,10 @@ class _Room:
 
 
 class Upkeep:
-    """Finds what is to go, by what this node has applied, and gives it to the next write to delete.
+    """Chooses entries to evict from this node's data, and adds their deletion to the next write.
 
-    Any thread; where two race, one more look is taken. ``look`` runs a SELECT, ``now`` gives the log time.
+    Any thread may use the object; a race only repeats a check. ``look`` runs a SELECT, and ``now`` returns the log
+    time.
     """
 
     def __init__(self, look: Callable[[str, tuple[Any, ...]], list[Any]], now: Callable[[], int]) -> None:
@@ -50,9 +50,9 @@ class Upkeep:
         self._rooms: dict[tuple[str, Limits], _Room] = {}
 
     def make_room(self, space: str, limits: Limits, entries: int, size: int) -> list[Asked]:
-        """Return the statements to run before so many entries and bytes are written.
+        """Return the statements to run before writing this many entries and bytes.
 
-        They remove what has expired, and then what was set longest ago if the space would still be too full.
+        The statements remove expired entries, and then the oldest ones if the space would still be too full.
         """
         room = self._rooms.get((space, limits)) or self._rooms.setdefault((space, limits), _Room())
         room.entries -= entries
@@ -75,7 +75,7 @@ class Upkeep:
     def _oldest(
         self, staying: tuple[str, int], limits: Limits, count: int, over: float, size: float, *, written: int
     ) -> dict[str, int]:
-        """The keys to be thrown out, with their sizes. ``over``: how many entries there are too many."""
+        """Return the keys to evict, with their sizes. ``over`` is the number of entries above the limit."""
         number = 0
         if over > 0:
             number = int(max(count // limits.share, min(over, count))) if limits.share else count

@@ -1,4 +1,4 @@
-"""How values are kept: signed, so that nobody who can write to the database has code run by whoever reads it."""
+"""Signed pickles. The signature keeps write access to the database from becoming code execution in the readers."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from django.utils.encoding import force_bytes
 from .statements import Stored
 
 MISSING: Final = object()
-"""There is no value, or none that can be trusted or loaded."""
+"""Stands for a value that is absent, wrongly signed, or cannot be loaded."""
 
 _GREATEST = 2**63 - 1
 _SIGNATURE = 16
 
 
 def fits(number: int) -> bool:
-    """Whether SQLite can add to it."""
+    """Return whether a number fits SQLite's 64-bit integers."""
     return -_GREATEST - 1 <= number <= _GREATEST
 
 
 class Values:
-    """Signs and loads values of one space. ``secrets``: the first one signs, and each of them is accepted."""
+    """Signs and loads the values of one space. The first of ``secrets`` signs, and all of them are accepted."""
 
     __slots__ = ("_keys", "_space")
 
@@ -34,7 +34,7 @@ class Values:
         self._keys = [sha256(b"django_raftsqlite.cache" + force_bytes(secret)).digest() for secret in secrets]
 
     def dump(self, name: str, value: Any) -> Stored:
-        """Return what is kept. Raises whatever pickling the value raises."""
+        """Return a value in its stored form. Raises the errors of pickling."""
         if type(value) is int and fits(value):
             return value
         pickled = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
@@ -49,12 +49,12 @@ class Values:
             for key in self._keys:
                 if compare_digest(signature, self._sign(key, name, pickled)):
                     return pickle.loads(pickled)  # noqa: S301 - signed by this site
-        except Exception:  # noqa: S110 - of another release of the site, say, whose classes are not here
+        except Exception:  # noqa: S110 - another release of the site may have pickled a class that is gone
             pass
         return MISSING
 
     def _sign(self, key: bytes, name: str, pickled: bytes) -> bytes:
-        """With space and key, so that a value is of no use elsewhere."""
+        """Sign a pickle together with its space and key, so that it cannot be copied to another entry."""
         place = f"{len(self._space)} {len(name)} {self._space}{name}".encode("utf-8", "surrogatepass")
         # With a key, BLAKE2 needs no HMAC around it (RFC 7693), and small values are signed in a microsecond.
         return blake2b(place + pickled, key=key, digest_size=_SIGNATURE).digest()
