@@ -1,4 +1,4 @@
-"""Where each member serves the API, so that a client that has found its peers can go on when its node dies."""
+"""The members' API addresses, which let a client fail over when its node dies."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from ..gateway import Gateway, NodeConfig, OwnTable
 logger = logging.getLogger("django_raftsqlite.http")
 
 PAUSE_SECONDS = 1.0
-"""Seconds between two looks at whether the group still knows this server's address."""
+"""Seconds between two checks that the cluster still has this server's address."""
 
 _NAME = "raftsqlite_http_addresses"
 _TABLE = OwnTable(_NAME, f"CREATE TABLE IF NOT EXISTS {_NAME}(member TEXT PRIMARY KEY, url TEXT) WITHOUT ROWID")
 
 
 class Advertised(NamedTuple):
-    """A server's URL for clients. ``given``: an operator has named it; otherwise it is where the server listens."""
+    """A server's URL for clients. If ``given``, an operator has chosen it; otherwise it is the listening address."""
 
     url: str
     given: bool
@@ -48,7 +48,7 @@ def _known(node: Gateway) -> dict[str, str]:
 
 @contextmanager
 def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
-    """Tell the group this member's URL, or that it has none, from a thread. A restore makes it tell the URL again."""
+    """Publish this member's URL, or its lack of one, from a thread, and again after each restore."""
     stopped = threading.Event()
 
     def work() -> None:
@@ -71,7 +71,7 @@ def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
 
 
 def _tell(node: Gateway, url: str | None, told: bytes | None) -> bytes | None:
-    """Write the URL unless that was done in this lineage, and return the lineage in which it was."""
+    """Write the URL unless it was already written in this lineage, and return the lineage."""
     with node.reading() as reader:
         lineage = node.lineage(reader)
     if lineage == told:

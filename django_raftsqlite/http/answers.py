@@ -1,4 +1,4 @@
-"""Results as rqlite's clients know them, and errors that tell a client nothing of anybody else."""
+"""Encodes results in rqlite's format, and errors without details of other clients."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from .parsing import Options
 logger = logging.getLogger("django_raftsqlite.http")
 
 OUTAGES = (Unavailable, LeaseTimeout, TransactionConflict, CommitOutcomeUnknown, HostLost)
-"""Errors of the group, whose texts name nodes, processes and the statements of others."""
+"""Cluster errors. Their texts name nodes, processes and other clients' statements."""
 
 _SAID: dict[type[Exception], str] = {
     WorkerUnavailable: "not run: the server's worker processes are busy, or one of them has ended",
@@ -78,14 +78,14 @@ class _Encoded:
 
 
 class Written(NamedTuple):
-    """What a statement without rows tells: SQLite's `last_insert_rowid()` and `changes()`."""
+    """The result of a statement without rows: SQLite's `last_insert_rowid()` and `changes()`."""
 
     rowid: int
     changes: int
 
 
 class StatementOutcome(NamedTuple):
-    """What became of a statement, after how many seconds. ``reads``: it was one that returns rows."""
+    """A statement's result or error, and its duration. ``reads`` means that the statement returns rows."""
 
     found: Table | Written | Exception
     seconds: float
@@ -99,7 +99,7 @@ def is_of_the_statement(error: Exception) -> bool:
 
 
 def explain(error: Exception) -> str:
-    """The text for the client: SQLite's own for its own statement; all else is in the log, under a number."""
+    """Return an error's text for the client. Errors that are not about its statement are logged under a number."""
     if is_of_the_statement(error):
         return str(error)
     if isinstance(error, Unavailable) and error.reason == "full":
@@ -108,7 +108,7 @@ def explain(error: Exception) -> str:
 
 
 def logged(said: str, error: Exception) -> str:
-    """Write an error to the log, and return ``said`` with the number that it has there."""
+    """Log an error under a new number, and return ``said`` with that number."""
     number = secrets.token_hex(4)
     if isinstance(error, Error):
         logger.warning("HTTP error %s: %s: %s", number, type(error).__name__, error)
@@ -118,7 +118,7 @@ def logged(said: str, error: Exception) -> str:
 
 
 def results_of(told: Sequence[StatementOutcome], options: Options) -> list[dict[str, Any]]:
-    """The value of ``results``."""
+    """Return the value of the response's ``results``."""
     return [_result(each, options) for each in told]
 
 
@@ -180,7 +180,7 @@ def encode_rows(
 
 
 def kept(piece: bytes) -> Piece:
-    """Return a piece in memory that the system gets back afterwards.
+    """Copy a large piece into mapped memory, which returns to the operating system when it is freed.
 
     The allocator keeps freed memory for each thread, so every thread of a server would keep its largest answer.
     """
@@ -207,7 +207,7 @@ def _in_batches(rows: Iterable[Row], room: Room | None) -> Iterator[list[Row]]:
 
 
 def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object]:
-    """Sorted by name. Of columns with the same name, the last one wins."""
+    """Return a row as a dictionary sorted by column name. Of columns with the same name, the last one wins."""
     return dict(sorted(dict(zip(names, values, strict=True)).items()))
 
 
@@ -223,7 +223,7 @@ def _type_of(value: object) -> str:
 
 
 def _value(value: object, declared: str, options: Options) -> object:
-    """A value of SQLite as JSON has it; its column's declared type decides."""
+    """Convert a SQLite value for JSON, according to its column's declared type."""
     if declared in _TIMES and isinstance(value, int | str):
         return _time(value)
     if declared == "boolean" and isinstance(value, int):
@@ -236,7 +236,7 @@ def _value(value: object, declared: str, options: Options) -> object:
 
 
 def _time(value: int | str) -> str:
-    """RFC 3339, from a text that SQLite understands, or from seconds or milliseconds since 1970."""
+    """Return an RFC 3339 time for a SQLite time string, or for seconds or milliseconds since 1970."""
     try:
         if isinstance(value, int):
             moment = _EPOCH + timedelta(seconds=value / 1000 if abs(value) > 1e12 else value)

@@ -1,4 +1,4 @@
-"""What each path of the API does, for whom, and how its errors are told."""
+"""The API's routes: their handlers, permissions and error responses."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ PLAIN = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class ApiRequest:
-    """A request: the node it is for, who asks (empty: nobody in particular), its path and parameters."""
+    """A request with its node, user (empty if anonymous), path and parameters."""
 
     http: HttpRequest
     node: Gateway
@@ -63,15 +63,15 @@ class ApiRequest:
 
     @property
     def url(self) -> str:
-        """Where the client reached this API."""
+        """The URL at which the client reached this API."""
         return f"{self.http.scheme}://{self.http.META.get('HTTP_HOST') or self.http.META.get('SERVER_NAME', '')}"
 
 
 class Api:
-    """The API of one database. ``users`` None: everybody may do everything. Any thread.
+    """The API of one database. Any thread may use it. If ``users`` is None, every client has all permissions.
 
-    ``backups`` is the folder for the backup that is taken before a file replaces the content; None: none may.
-    ``advertised`` is set by a server that tells the group its address, before it serves.
+    ``backups`` is the folder for the backup before a load; None disables loading. A server that publishes its address
+    sets ``advertised`` before it serves.
     """
 
     def __init__(
@@ -235,7 +235,7 @@ class Api:
     # ---- files
 
     def backup(self, asking: ApiRequest) -> HttpResponseBase:
-        """The whole database, complete before the first byte is sent."""
+        """Send the whole database. The copy is complete before the first byte is sent."""
         if "noleader" not in asking.query:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
@@ -280,7 +280,7 @@ class Api:
     # ---- keys
 
     def keys(self, asking: ApiRequest) -> HttpResponse:
-        """The keys of a namespace, which have their own permissions."""
+        """Answer a request for keys, after checking the namespace's permissions."""
         method, path = str(asking.http.method), asking.path.removeprefix(KEYS)
         needed = "keys-read" if method == "GET" else "keys-write"
         users, namespace = self._users, path.partition("/")[0]
@@ -300,26 +300,26 @@ class Api:
     # ---- the node
 
     def readyz(self, asking: ApiRequest) -> HttpResponse:
-        """Whether the node is ready."""
+        """Report whether the node is ready."""
         timeout = min(asking.options.timeout or self._config.timeout, MAX_WAIT_SECONDS)
         ready, text = readiness(asking.node, asking.query, timeout)
         return _plain(200 if ready else 503, text)
 
     def nodes(self, asking: ApiRequest) -> HttpResponse:
-        """The members of the group."""
+        """List the cluster's members."""
         members = members_of(asking.node.status(), asking.url, self._urls(asking))
         members = [member for member in members if member["voter"] or "nonvoters" in asking.query]
         new = asking.query.get("ver") == "2"
         return _json({"nodes": members} if new else {member["id"]: member for member in members}, asking.options)
 
     def leader(self, asking: ApiRequest) -> HttpResponse:
-        """The member that leads."""
+        """Describe the leader."""
         members = members_of(asking.node.status(), asking.url, self._urls(asking))
         found = next((member for member in members if member["leader"]), None)
         return _plain(503, "leader not found\n") if found is None else _json(found, asking.options)
 
     def status(self, asking: ApiRequest) -> HttpResponse:
-        """The state of the node, or with `key=` a part of it."""
+        """Report the node's status, or with `key=` a part of it."""
         told: Any = status_of(
             asking.node.status(),
             asking.url,
@@ -349,7 +349,7 @@ def _answer_of(asking: ApiRequest, told: list[StatementOutcome]) -> dict[str, An
 
 
 def _indexed(asking: ApiRequest, answer: dict[str, Any]) -> HttpResponse:
-    """The response to statements that are committed: only then does the log index include them."""
+    """Build the response after the statements are committed, so that the reported log index includes them."""
     if asking.options.raft_index:
         with suppress(*OUTAGES):  # status 503 would say that nothing was written
             answer["raft_index"] = asking.node.applied_index()
@@ -375,7 +375,7 @@ def _json(value: Any, options: Options | None = None) -> HttpResponse:
 
 
 class _ResponseInPieces(HttpResponse):
-    """Copies each piece only when it is sent. Joining them would take as much memory again."""
+    """A response that copies each piece only when it is sent. Joining the pieces would double their memory."""
 
     def make_bytes(self, value: Any) -> Any:
         return value if isinstance(value, mmap) else super().make_bytes(value)
@@ -385,7 +385,7 @@ class _ResponseInPieces(HttpResponse):
 
 
 class Route(NamedTuple):
-    """What is asked for by a path that begins with ``path``: the methods, the permissions, and who answers."""
+    """The methods, permissions and handler of the paths that begin with ``path``."""
 
     path: str
     methods: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""The body of a request, which counts only if all of it arrived (RFC 9112, sections 6 and 8)."""
+"""Reads a request's body, and refuses an incomplete one (RFC 9112, sections 6 and 8)."""
 
 from __future__ import annotations
 

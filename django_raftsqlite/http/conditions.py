@@ -42,7 +42,7 @@ class Conditions(NamedTuple):
 
 
 def _tags(headers: Mapping[str, str], name: str, *, weak: bool) -> frozenset[str] | None:
-    """Return the tags that can match. A weak tag can only if the comparison is ``weak``."""
+    """Return a header's tags, including weak ones only if the comparison is ``weak``."""
     if name not in headers:
         return None
     found = [_TAG.fullmatch(part.strip()) for part in headers[name].split(",")]

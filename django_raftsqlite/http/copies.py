@@ -26,10 +26,10 @@ _COLUMN = "SELECT 1 FROM pragma_table_xinfo(?) WHERE lower(name) = ?"
 
 
 def copy_of(node: Gateway, query: Mapping[str, str], hidden: Hidden) -> IO[bytes]:
-    """The database as a file, complete before anybody reads it, and gone when it is closed.
+    """Copy the database into a temporary file, which is deleted when it is closed.
 
-    ``query``: `fmt=sql` for text, with `tables=` for some of them only; `compress`, `vacuum`. Raises Refused, and
-    what copying raises.
+    ``query`` may have `fmt=sql` for a dump, `tables=` to limit the dump, `compress` and `vacuum`. Raises Refused, and
+    the errors of copying.
     """
     as_text = query.get("fmt", "").lower() == "sql"
     names = {name.strip().lower() for name in query.get("tables", "").split(",") if name.strip() and as_text}
@@ -68,7 +68,7 @@ def _leave_out_ours(connection: SQLiteConnection) -> None:
 
 
 def load_file(alias: str, node: Gateway, begun: bytes, rest: Stream, backups: Path) -> None:
-    """Put a SQLite file in the place of the group's content, after a backup of that into ``backups``.
+    """Replace the cluster's database with a SQLite file, after taking a backup into ``backups``.
 
     Raises Refused, RestoreFailed, BackupFailed, NoSpace and OSError; then nothing was replaced.
     """

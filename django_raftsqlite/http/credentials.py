@@ -1,4 +1,4 @@
-"""Columns that would let their reader act as somebody else. Without the permission `credentials`, they read as NULL.
+"""Columns that would let a client log in as another user. They read as NULL without the permission `credentials`.
 
 SQLite's authorizer hides them (:class:`~.statements.Rules`). This module says which they are, and covers the two
 places where SQLite does not ask an authorizer: implicit join conditions, and `RETURNING`.

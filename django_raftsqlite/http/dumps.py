@@ -91,7 +91,7 @@ def _virtual_rows(connection: SQLiteConnection, name: str, sql: str) -> Iterator
 
 
 def _sqlites_rows(connection: SQLiteConnection, names: list[str]) -> Iterator[str]:
-    """Yield what SQLite has noted about the tables. This comes last, since loading a table changes it."""
+    """Yield the rows of SQLite's internal tables. They come last, since loading a table changes them."""
     for name, (before, column) in _SQLITES.items():
         if name not in names:
             continue

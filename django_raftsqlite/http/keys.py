@@ -1,4 +1,4 @@
-"""``/keys/NAMESPACE/KEY``: one key to a path, and its value as the body, so that ``curl`` is all one needs."""
+"""``/keys/NAMESPACE/KEY``: the path names a key, and the body is its value."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .parsing import BadRequest
 JSON = "application/json"
 BYTES = "application/octet-stream"
 MOST_KEYS = 50
-"""That one request reads, since each may have a mebibyte."""
+"""The most keys that one request may read, since each value may have 1 MiB."""
 ATTEMPTS = 20
 """How often a conditional write is tried, if the key changes between the check and the write."""
 

@@ -1,4 +1,4 @@
-"""What a request may use. Above it, the client gets an error that names the limit."""
+"""The limits of a request. A client that exceeds one gets an error that names it."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ MOST_LISTS = 2_000_000
 MOST_ROWS = 500_000
 """Rows that the statements of one request may return together."""
 MOST_ANSWER = 64 * MIB
-"""Bytes of them: of texts and BLOBs as they are, and a few for each other value."""
+"""Bytes of all returned rows: the length of each text and BLOB, and eight bytes for any other value."""
 MOST_RETURNED = 16 * MIB
-"""Bytes of them that come from writes and their transactions: the node holds those in memory several times."""
+"""Bytes of the rows from writes and their transactions, which the node holds in memory several times."""
 MOST_MEMORY = 256 * MIB
 """Bytes of memory that the statements of one request may use."""
 MOST_TEMPORARY = 1024 * MIB
@@ -31,14 +31,14 @@ MOST_KEPT = MIB
 MAX_READ_SECONDS = 30.0
 """Seconds that one write, consecutive SELECTs, or a transaction that contains a SELECT may take."""
 MAX_WAIT_SECONDS = 60.0
-"""Seconds that a client may have a write wait for the group."""
+"""The longest wait for the cluster that a client may ask for."""
 SLOWEST = MIB // 2
-"""Bytes of statements a second that the group is given time for, besides its own timeout."""
+"""Bytes of statements for which a write gets one more second, in addition to the timeout."""
 LONGEST_KEY = 255
 """Characters of an Idempotency-Key."""
 
 THREADS = 8
-"""Requests at work at the same time."""
+"""Requests that are handled at the same time."""
 MOST_CONNECTIONS = 1000
 """Open connections of clients; more of them wait."""
 SPARE_FILES = 256
@@ -48,7 +48,7 @@ SILENCE_SECONDS = 120
 
 
 class Refused(Exception):
-    """A statement was not run, or its result not given; the text is for the client."""
+    """A statement was not run, or its result was withheld. The client may read the message."""
 
 
 class OverLimit(Refused):
@@ -84,12 +84,12 @@ def over_limit(error: Exception) -> OverLimit | None:
 
 
 def time_limit(asked: float | None) -> float:
-    """Seconds for running statements: a client may ask for less, but not for more."""
+    """Return the seconds that statements may run. A client may ask for less than the limit, but not for more."""
     return min(asked or MAX_READ_SECONDS, MAX_READ_SECONDS)
 
 
 class Room:
-    """What is left for the rows of one request. As JSON, they may be half as large again, as BLOBs nearly are."""
+    """A request's remaining budget of rows and bytes. JSON may be 1.5 times as large, since BLOBs grow in it."""
 
     def __init__(self, size: int | None = None) -> None:
         self._most_rows = self._rows = MOST_ROWS
@@ -102,7 +102,7 @@ class Room:
         return cls(min(MOST_RETURNED, MOST_ANSWER))
 
     def take(self, row: tuple[object, ...]) -> None:
-        """Make room for one more row. Raises OverLimit."""
+        """Charge a row to the budget. Raises OverLimit."""
         if not self._rows:
             raise OverLimit(f"the answer has more than {self._most_rows} rows: use LIMIT to ask for fewer")
         size = size_of(row)
@@ -111,7 +111,7 @@ class Room:
         self._bytes -= size
 
     def take_encoded(self, size: int) -> None:
-        """Make room for so many bytes of JSON. Raises OverLimit."""
+        """Charge bytes of JSON to the budget. Raises OverLimit."""
         self._need(size, self._encoded)
         self._encoded -= size
 

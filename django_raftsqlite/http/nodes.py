@@ -1,4 +1,4 @@
-"""The state of the node and of its group, as rqlite's clients and probes ask for it."""
+"""The status of the node and its cluster, in rqlite's format."""
 
 from __future__ import annotations
 

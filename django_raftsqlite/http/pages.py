@@ -1,4 +1,4 @@
-"""Keeps web pages of other sites out: a browser sends their requests also to addresses that only it can reach."""
+"""Refuses cross-site requests, with which a web page could reach private addresses through a visitor's browser."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from django.http.request import split_domain_port, validate_host
 
 
 def why_foreign(request: HttpRequest) -> str | None:
-    """Why a request may be a page's of another site; None where it is not.
+    """Return why a request may come from another site's page, or None.
 
-    A page may have its own name point to this machine (DNS rebinding). So a name counts only if the project has it
-    in ALLOWED_HOSTS, where `"*"` does not help; an address is not a name.
+    A page can point its own host name at this machine (DNS rebinding). So a name must be in ALLOWED_HOSTS, where
+    `"*"` does not count. An IP address needs no entry.
     """
     host = request.META.get("HTTP_HOST")
     if host is not None and not _is_ours(host):

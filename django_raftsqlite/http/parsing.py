@@ -1,4 +1,4 @@
-"""What a request asks for: its parameters, and statements with their values, as rqlite's clients send them."""
+"""Parses a request's parameters, statements and values, in rqlite's format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _HALF = re.compile("[\ud800-\udfff]")
 
 
 class BadRequest(Exception):
-    """The request cannot be taken as it is. The text says why, and ``status`` is that of the response."""
+    """The request is invalid. The message says why, and ``status`` is the response's status code."""
 
     def __init__(self, text: str, *, status: int = 400) -> None:
         super().__init__(text)
@@ -25,7 +25,7 @@ class BadRequest(Exception):
 
 
 class ClientStatement(NamedTuple):
-    """A text of SQL, and its values: placed or named ones, or none."""
+    """SQL text with its positional or named values, if any."""
 
     sql: str
     values: tuple[SQLiteValue, ...] | dict[str, SQLiteValue] = ()
@@ -33,11 +33,11 @@ class ClientStatement(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The parameters of a request's address. Times are seconds.
+    """The parameters of a request's URL. Times are in seconds.
 
-    ``level``: how new a read must be, "auto" being "local" on a learner, else "leader". ``freshness`` is how old a
-    local read may be; None: whatever it is. ``longest`` is the time for its statements that the client gives, ``ttl``
-    that for which a key lives. ``seen`` comes from the client's session token.
+    ``level`` is the read level; "auto" means "local" on a learner, and "leader" elsewhere. ``freshness`` is the
+    greatest age of a local read, or None for any age. ``longest`` is the client's time limit for its statements, and
+    ``ttl`` is a key's lifetime. ``seen`` comes from the client's session token.
     """
 
     level: Literal["local", "leader", "auto"] = "leader"
@@ -58,7 +58,7 @@ class Options:
 
 
 def parse_options(query: Mapping[str, str]) -> Options:
-    """Raises BadRequest. A flag is set by being there, whatever its value."""
+    """Parse a query string. A flag is true if it is present, whatever its value. Raises BadRequest."""
     freshness = _duration(query, "freshness")
     if freshness is None and "freshness_strict" in query:
         raise BadRequest("freshness_strict requires freshness")
@@ -83,7 +83,7 @@ def parse_options(query: Mapping[str, str]) -> Options:
 
 
 def _ttl(query: Mapping[str, str]) -> float | None:
-    """Seconds, or a duration. Zero stays zero, which is refused later: it must not mean "forever"."""
+    """Parse `ttl` as seconds or a duration. Zero is kept and refused later, since it must not mean "forever"."""
     if "ttl" not in query:
         return None
     try:
@@ -93,7 +93,7 @@ def _ttl(query: Mapping[str, str]) -> float | None:
 
 
 def _duration(query: Mapping[str, str], name: str) -> float | None:
-    """A duration as Go writes it (`250ms`, `1m30s`); None where it is missing or 0."""
+    """Parse a duration in Go's format (`250ms`, `1m30s`). Return None if it is missing or 0."""
     text = query.get(name)
     if text is None:
         return None
@@ -106,7 +106,7 @@ def _duration(query: Mapping[str, str], name: str) -> float | None:
 
 
 def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
-    """A list of texts, each alone or in a list with its values; or plain text, which is one statement.
+    """Parse a body: a JSON list of statements, each alone or in a list with its values, or plain SQL text.
 
     Raises BadRequest.
     """
@@ -133,7 +133,7 @@ def parse_statements(body: bytes, content_type: str) -> list[ClientStatement]:
 
 
 def checked(asked: ClientStatement) -> ClientStatement:
-    """Return a statement whose text SQLite can take. Raises BadRequest."""
+    """Check that SQLite can accept a statement's text, and return the statement. Raises BadRequest."""
     if "\0" in asked.sql or _HALF.search(asked.sql):
         raise BadRequest("a statement contains a null character or half of a surrogate pair: use parameters for data")
     return asked
@@ -160,7 +160,7 @@ def _statement(found: Any) -> ClientStatement:
 
 
 def _value(value: Any) -> SQLiteValue:
-    """A value of JSON as one of SQLite's. Lists of small numbers and texts such as `x'00ff'` are BLOBs."""
+    """Convert a JSON value for SQLite. Lists of byte values and texts such as `x'00ff'` become BLOBs."""
     match value:
         case bool():
             return int(value)
@@ -183,7 +183,7 @@ def _value(value: Any) -> SQLiteValue:
 
 
 def _blob(text: str) -> bytes | None:
-    """What a literal such as `x'00ff'` stands for; None for other texts."""
+    """Return the bytes of a literal such as `x'00ff'`, or None for any other text."""
     literal = text.strip() if text[:1] in " xX" else ""
     if len(literal) < 3 or literal[0] not in "xX" or literal[1] != "'" or literal[-1] != "'":
         return None

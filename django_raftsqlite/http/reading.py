@@ -26,11 +26,11 @@ _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
 _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.sqlite_schema WHERE " + " AND ".join(
     f"tbl_name NOT GLOB '{prefix}*'" for prefix in OURS
 )
-"""Programs do something with each table that they find, so they do not find the package's own."""
+"""Hides the package's own tables from the list of tables, because many tools query every table that they find."""
 
 
 class _Request(NamedTuple):
-    """What applies to all statements of a request."""
+    """The settings that all statements of a request share."""
 
     options: Options
     hidden: Hidden

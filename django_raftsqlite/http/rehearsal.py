@@ -83,7 +83,7 @@ def _rehearse(
 
 
 def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Room) -> OverLimit | None:
-    """Run a statement, and return the limit that it has passed, if any."""
+    """Run a statement, and return the limit that it exceeded, if any."""
     if not overlay.in_transaction:
         overlay.execute("BEGIN")
         overlay.pragma("defer_foreign_keys", True)

@@ -1,7 +1,7 @@
-"""Remembers what a request with an ``Idempotency-Key`` was answered, so that its repetition changes nothing.
+"""Stores the answer to a request with an ``Idempotency-Key``, so that repeating the request changes nothing.
 
-The answer is a row of an ordinary table, written in the transaction of the request. So whichever node is asked again,
-after whatever happened, has the answer exactly if the request took effect.
+The answer is a row of an ordinary table, written in the request's transaction. So after any failure, every node has
+the answer if and only if the request took effect.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _TABLE = OwnTable(
 
 
 class AnsweredBefore(Ended):
-    """This is the repetition of a request that took effect; ``answer`` is what it was answered."""
+    """The request has already taken effect. ``answer`` is its original answer."""
 
     def __init__(self, answer: bytes) -> None:
         super().__init__()
@@ -40,7 +40,7 @@ class OtherRequest(Ended):
 
 @dataclass(frozen=True, slots=True)
 class Repeatable:
-    """A request with a key. ``asked`` is a digest of all that it says."""
+    """A request with an idempotency key. ``asked`` is a digest of the request's content."""
 
     node: Gateway
     user: str
@@ -54,12 +54,12 @@ class Repeatable:
             raise AnsweredBefore(answer) if asked == self.asked else OtherRequest
 
     def keep(self, connection: Connection, answer: bytes) -> None:
-        """Remember the answer, and forget those that are old. Raises Refused."""
+        """Store the answer, and delete expired ones. Raises Refused."""
         if len(answer) > MOST_KEPT:
             raise Refused(
                 f"nothing was written: with an Idempotency-Key, the answer is limited to {MOST_KEPT // MIB} MiB"
             )
-        # Not the newest entry's time: in a quiet group, that may be more than a day ago.
+        # Not the newest entry's time: in a quiet cluster, that may be more than a day ago.
         now = self.node.log_time(writes=True)
         # Before a restore, log time was another one.
         connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY_MS, now + DAY_MS))
@@ -71,7 +71,7 @@ class Repeatable:
 
 
 def repeatable(node: Gateway, user: str, key: str, *said: bytes) -> Repeatable:
-    """Make the table if there is none yet. Raises BadRequest, and what a write raises."""
+    """Return the Repeatable for a key, and create the table if needed. Raises BadRequest, and a write's errors."""
     if not 0 < len(key) <= LONGEST_KEY:
         raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
     if not node.rows(_TABLE.lookup):

@@ -1,4 +1,4 @@
-"""Runs the statements of one request: reads here, writes through the group, in the order in which they stand."""
+"""Runs a request's statements in order: reads on this node, and writes through the cluster."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ _ORPHANS = "PRAGMA foreign_key_check"
 
 
 class Ended(Exception):
-    """Raised within :meth:`RequestRunner.transact` to end the transaction; nothing of it is kept."""
+    """Raised within :meth:`RequestRunner.transact` to roll the transaction back."""
 
 
 class Numbers:
-    """SQLite's `last_insert_rowid()` and `changes()`, as rqlite answers them: those of the last write before, too."""
+    """SQLite's `last_insert_rowid()` and `changes()`. As in rqlite, they carry over from the previous write."""
 
     def __init__(self) -> None:
         self._last = Written(0, 0)
 
     def after(self, sql: str, result: Result) -> Written:
-        """The numbers after a statement."""
+        """Update the numbers with a statement's result, and return them."""
         rowid, changes = self._last
         if traits(sql).dml:
             changes = max(result.rowcount, 0)
@@ -55,7 +55,7 @@ def _why_dropped(answers: Sequence[Answer]) -> Exception | None:
 
 @contextmanager
 def _limited(connection: Connection, seconds: float) -> Iterator[None]:
-    """Give the open transaction so much time. Raises Refused."""
+    """Limit the open transaction to ``seconds``. Raises Refused."""
     with ended_after(connection, seconds, "the time limit of the HTTP API") as late, suppress(EndedByNode):
         yield
         if not late.is_set():
@@ -94,7 +94,7 @@ class RequestRunner:
             return unit._replace(refusal=refusal)
 
     def read(self, units: Sequence[Unit]) -> list[StatementOutcome]:
-        """Run them on this node's file, all in one state. Raises StaleRead and Unavailable."""
+        """Run reads on one snapshot of this node's file. Raises StaleRead and Unavailable."""
         if not self._fresh:  # after a write, this node has all that came before it
             catch_up(self._node, self._options, self._timeout)
             self._fresh = True
@@ -102,9 +102,9 @@ class RequestRunner:
         return told
 
     def run(self, units: Sequence[Unit], *, tables: bool) -> list[StatementOutcome]:
-        """Run reads and writes. ``tables``: reads return their rows, otherwise only what a write does.
+        """Run reads and writes. Without ``tables``, a read returns no rows, and is reported like a write.
 
-        Raises StaleRead, and what an outage of the group raises when nothing was written.
+        Raises StaleRead, and the error of an outage if nothing was written.
         """
         if all(unit.reads for unit in units):
             told = self.read(units)
@@ -123,10 +123,10 @@ class RequestRunner:
         foreign_keys: bool = True,
         rehearsed: bool = False,
     ) -> list[StatementOutcome]:
-        """Run all in one transaction, in which reads see what was written; at an error, nothing of it is kept.
+        """Run all units in one transaction, which an error rolls back. Reads see the earlier writes.
 
-        ``before`` and ``after`` are parts of the transaction. It is run again where another one came first.
-        Units that were ``rehearsed`` are only checked.
+        ``before`` and ``after`` run inside the transaction, which is retried after a conflict. Units that were
+        ``rehearsed`` are only checked.
         """
         refusals = list(self._checked(units, together=True, rehearsed=rehearsed, foreign_keys=foreign_keys))
         # A limit counts only after ``before``: a repeated request gets its first answer, whatever it needs now.
@@ -159,7 +159,7 @@ class RequestRunner:
             raise
         except Exception as error:
             self._returned = room
-            # An open foreign key is found by COMMIT, when all have answered.
+            # COMMIT finds a violated foreign key only after all statements have succeeded.
             return [*told[: len(units) - 1], StatementOutcome(error, 0.0, reads=False)]
         finally:
             connection.close()
@@ -181,9 +181,9 @@ class RequestRunner:
         return self.transact(self.units(script.statements), before, after, foreign_keys=script.foreign_keys)
 
     def queue(self, units: Sequence[Unit]) -> None:
-        """Hand writes over, and wait for them only if the client does. Errors of theirs are not told.
+        """Queue writes, and wait for them only if the client asks to. Their SQL errors are not reported.
 
-        Raises TimeoutError, Refused, and Unavailable where too much waits already.
+        Raises TimeoutError, Refused, and Unavailable if the queue is full.
         """
         if not units:
             if self._options.wait and not self._node.batches.flush(self._timeout):
@@ -201,7 +201,7 @@ class RequestRunner:
             count_dropped(self._node, over)
             raise Refused(f"not all statements were written: {over}")
 
-    # ---- the parts of it
+    # ---- helpers
 
     def _hand_over(self, units: Sequence[Unit]) -> None:
         asked = [(part, unit.values) for unit in units for part in unit.parts]
@@ -266,7 +266,7 @@ class RequestRunner:
         return self._send(units, atomic=True)
 
     def _run_each(self, units: Sequence[Unit]) -> list[StatementOutcome]:
-        """Reads run between the writes before and after them."""
+        """Run units in order, without a common transaction."""
         told: list[StatementOutcome] = []
         pairs = zip(units, list(self._checked(units, together=False)), strict=True)
 
@@ -292,7 +292,7 @@ class RequestRunner:
             except OUTAGES as error:
                 if not self._fresh and not isinstance(error, CommitOutcomeUnknown):
                     raise
-                # What was written before stays, so the client has to hear of both.
+                # Earlier writes stay, so the client needs their results and the error.
                 told += [StatementOutcome(error, 0.0, reads)] * len(some)
                 untried = Refused("not written: an earlier statement could not reach the cluster")
                 told += [StatementOutcome(untried, 0.0, unit.reads) for unit in units[len(told) :]]
@@ -300,7 +300,7 @@ class RequestRunner:
         return told
 
     def _send(self, units: Sequence[Unit], *, atomic: bool) -> list[StatementOutcome]:
-        """Write. Those of one text belong together, and so do all if it is ``atomic``."""
+        """Send writes to the cluster. The statements of a unit commit together, and with ``atomic`` all units do."""
         began = monotonic()
         asked = [(part, unit.values) for unit in units for part in unit.parts]
         try:
@@ -319,7 +319,7 @@ class RequestRunner:
         return told
 
     def _found(self, unit: Unit, answers: Sequence[Result | Exception]) -> Table | Written | Exception:
-        """What the statements of one text gave: the last one's result, or the error."""
+        """Return a unit's outcome: the result of its last statement, or the error."""
         found: Table | Written | Exception = Written(0, 0)
         for sql, answer in zip(unit.parts, answers, strict=False):
             if isinstance(answer, Exception):
@@ -344,7 +344,7 @@ class RequestRunner:
         return results
 
     def _untabled(self, unit: Unit, told: StatementOutcome) -> StatementOutcome:
-        """A SELECT that was sent as a write tells no rows."""
+        """Drop the rows of a SELECT that was sent as a write."""
         if unit.reads and isinstance(told.found, Table):
             return told._replace(found=self._numbers.after("SELECT", Result()), reads=False)
         return told

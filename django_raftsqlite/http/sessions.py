@@ -1,4 +1,4 @@
-"""How new a read must be: the request's level, and the session token with which a client reads its own writes."""
+"""Read consistency: the request's level, and the session token with which a client reads its own writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class StaleRead(Exception):
 
 
 def seen_by(request: HttpRequest, alias: str) -> SeenState | None:
-    """What the client's token says it has seen. Raises BadRequest."""
+    """Return the state in the client's session token, if any. Raises BadRequest."""
     token = request.headers.get(HEADER)
     try:
         return tokens.decode(token).get(alias) if token else None
@@ -30,7 +30,7 @@ def seen_by(request: HttpRequest, alias: str) -> SeenState | None:
 
 
 def hand_out(response: HttpResponseBase, alias: str, config: NodeConfig, seen: SeenState | None) -> None:
-    """Add a token for what the client has seen by now, which is never less than before."""
+    """Add a session token to the response. The token is never older than the one in the request."""
     with suppress(Error):  # the request itself is done
         now = tokens.committed(config)
         if seen is not None and seen.reached is None and seen.lineage == now.lineage and seen.version > now.version:

@@ -1,4 +1,4 @@
-"""Which SQL a client may run. SQLite itself is asked what a statement does, and only what is on a list is allowed."""
+"""Decides which SQL a client may run. SQLite reports a statement's actions, and only listed ones are allowed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
 from .limits import Refused
 
 OURS: Final = (PREFIX, PREFIX.lstrip("_"))
-"""What the names of the package's tables begin with. They hold what others were answered, their keys and caches."""
+"""The prefixes of the package's own tables, which hold other clients' answers, keys and cache entries."""
 
 ANSWERS: Final = "raftsqlite_answers"
 """The table of the answers to requests with an Idempotency-Key."""
@@ -25,7 +25,7 @@ LISTED: Final = "tables of clients"
 """A view that stands for SQLite's list of tables, on a connection for reads."""
 
 MARKER: Final = "raftsqlite:"
-"""In the comments by which the backend's own SQL asks the driver for locks."""
+"""The marker of the SQL comments with which the backend asks the driver for locks."""
 
 _NAMED: Final = frozenset(
     {
@@ -42,7 +42,7 @@ _NAMED: Final = frozenset(
         apsw.SQLITE_REINDEX,
     }
 )
-"""Actions whose first argument is a table, or what else has a name."""
+"""Actions whose first argument names a table or another schema object."""
 _OF_A_TABLE: Final = frozenset(
     {
         apsw.SQLITE_ALTER_TABLE,
@@ -59,14 +59,14 @@ _PHYSICAL: Final = frozenset({"bytecode", "dbstat", "sqlite_dbpage", "sqlite_stm
 _FUNCTIONS: Final = frozenset({"fts3_tokenizer", "load_extension", "sqlite_log"})
 """Functions that reach beyond the database."""
 _READ_PRAGMAS: Final = pragmas.STATE.keys() | pragmas.HARMLESS - {"shrink_memory"}
-"""Those of a connection, which a client may ask for, and not set."""
+"""The connection's pragmas, which a client may read but not set."""
 
 
 class Rules:
     """SQLite's authorizer for one statement (https://sqlite.org/c3ref/set_authorizer.html).
 
-    ``refusal`` says what in it is not allowed; None as long as all is. The ``hidden`` columns read as NULL, and
-    ``wanted`` names one that the statement has asked for.
+    ``refusal`` describes a forbidden action, or is None. The ``hidden`` columns read as NULL, and ``wanted`` names
+    one that the statement has asked for.
     """
 
     def __init__(self, hidden: Hidden = NOTHING) -> None:
@@ -111,7 +111,7 @@ def _fault_of_table(name: str) -> str | None:
 
 
 def check_text(sql: str) -> None:
-    """Refuse what SQLite does not ask an authorizer about. Raises Refused."""
+    """Raise Refused for forbidden statements that SQLite does not show to an authorizer."""
     verb = traits(sql).verb
     if verb in {"ATTACH", "DETACH"}:
         raise Refused(f"{verb} is not allowed here")
@@ -122,7 +122,7 @@ def check_text(sql: str) -> None:
 
 
 def cleaned(sql: str) -> str:
-    """The text without comments that the driver would take for its own."""
+    """Remove a statement's comments if the driver could mistake one for its own."""
     return without_comments(sql) if MARKER in sql else sql
 
 
@@ -138,10 +138,10 @@ class Checked(NamedTuple):
 
 
 class Guard:
-    """Tells which statements may run that do not run on a connection with an authorizer: writes run on every node.
+    """Authorizes writes in advance, because the nodes apply them without a client's authorizer.
 
-    They are prepared on a model of the database, in memory, which has its schema and no rows. There, CREATE, DROP and
-    ALTER take effect for the statements that follow in the same request. It is used in a worker process.
+    A worker process prepares each statement on a model of the database: its schema in memory, without rows. There,
+    CREATE, DROP and ALTER take effect for the later statements of the same request.
     """
 
     def __init__(self, model: SQLiteConnection, hidden: Hidden) -> None:
@@ -217,7 +217,7 @@ def _column_names(model: SQLiteConnection, select: str, rules: Rules | None) -> 
 
 
 STEPS = 1_000_000
-"""Steps of SQLite's that a definition may take on the model, which is empty: only a recursion needs more."""
+"""The SQLite steps that a schema change may take on the empty model. Only a recursion needs more."""
 
 
 def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) -> Checked:
@@ -241,7 +241,7 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
         if isinstance(error, apsw.NoMemError):
             raise MemoryError from error
         if rules.refusal is None:
-            # It fails where it runs, too, and says why; unless the schema is another one there.
+            # The real run will report this error, unless its schema differs.
             ours = next((token.name for token in tokens(sql) if token.name.lower().startswith(OURS)), None)
             unavailable = None if ours is None else Refused(f"the table {ours} is not available to clients")
             return Checked(unavailable, known=False, wanted=named_table(sql, hidden))
@@ -249,7 +249,7 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
         model.authorizer = None
         model.set_progress_handler(None)
     if rules.refusal is None and traits(sql).verb in {"ALTER", "CREATE"}:
-        # SQLite asks about the new name of a table never, and about those in a view or trigger when they are used.
+        # SQLite never authorizes a table's new name, and the names in a view or trigger only when it is used.
         names = [token.name.lower() for token in tokens(sql)]
         if names[1] in {"table", "index", "unique"}:  # these read no other table later on, so it is a column
             names = [name for name in names if name not in _PHYSICAL]

@@ -14,7 +14,7 @@ _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 
 
 class Unit(NamedTuple):
-    """A text of the client: its statements, their values, and whether they only read."""
+    """One SQL text of a request: its statements, their values, and whether they only read."""
 
     parts: tuple[str, ...]
     values: Any
@@ -23,7 +23,7 @@ class Unit(NamedTuple):
 
     @property
     def unbounded(self) -> bool:
-        """Whether it may run, or return rows, without end. Only a transaction can be ended in time."""
+        """Whether the unit may run or return rows without end. Only a transaction can be interrupted."""
         return self.reads or any(map(is_unbounded, self.parts))
 
 

@@ -1,4 +1,4 @@
-"""The users, and what they may do: rqlite's file of users, with passwords, hashes of passwords, or tokens."""
+"""Users and permissions, from a file in rqlite's format with passwords, password hashes or tokens."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ PERMISSIONS = (
     "keys-write",
 )
 _ONLY_IN_RQLITE = ("join", "join-read-only", "join-read-replica", "remove", "snapshot", "ui")
-"""Accepted, so that its files work unchanged; they open nothing here."""
+"""Permissions that grant nothing here. They are accepted so that rqlite's files work unchanged."""
 _HASH = re.compile(r"(pbkdf2_sha\d+|argon2|bcrypt(_sha256)?|scrypt|md5)\$")
 
 REMEMBERED_SECONDS = 60.0
 """Seconds for which the result of checking a password is kept: one check takes as long as many requests."""
 AT_ONCE = 2
-"""Hashes that are checked at the same time; the processor has other things to do."""
+"""The most password hashes that are computed at the same time."""
 MOST_CHECKS = 4
-"""Passwords that are checked or wait for it while wrong ones arrive. The server's other threads stay free."""
+"""The most running or waiting password checks while wrong passwords arrive, so that other threads stay free."""
 MAX_TURN_SECONDS = 10.0
 
 
@@ -62,7 +62,7 @@ class TooManyChecks(Exception):
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """``password`` is one, or a hash of one; ``token`` the SHA-256 of a token, in hexadecimal."""
+    """A user. ``password`` is plain or hashed, and ``token`` is the hexadecimal SHA-256 of a token."""
 
     password: str | None
     token: str | None
@@ -71,7 +71,7 @@ class User:
 
 @dataclass(slots=True)
 class _Check:
-    """One check of a password, which all requests with that password share. Its maker alone writes to it."""
+    """A password check that all requests with that password share. Only the creating thread writes to it."""
 
     right: bool | None = None
     until: float = math.inf
@@ -93,7 +93,7 @@ class Users:
         self._users = _parse(self._content, path)
 
     def name_of(self, authorization: str) -> str:
-        """The user in this header; empty for nobody in particular, and for a wrong password.
+        """Return the user of an Authorization header, or "" for an anonymous client or a wrong password.
 
         Raises TooManyChecks, and UsersFault while the file is broken.
         """
@@ -110,7 +110,7 @@ class Users:
         return name if name != EVERYBODY and self._is_right(name, password) else ""
 
     def may(self, name: str, permissions: Iterable[str]) -> bool:
-        """Whether the user has all of these permissions, or everybody has."""
+        """Return whether all these permissions are granted to the user or to everybody."""
         users = self._users
         granted = {
             permission
@@ -126,7 +126,7 @@ class Users:
             return True
         stored = None if user is None else user.password
         if stored is None:
-            # Takes as long as a user who is there.
+            # Take as long as for an existing user.
             stored = next((each.password for each in self._users.values() if each.password is not None), "")
             user = None
         if not _is_hash(stored):
@@ -182,7 +182,7 @@ def _read(path: Path) -> bytes:
 
 
 def _parse(content: bytes, path: Path) -> dict[str, User]:
-    """The users in a file, by name. Raises UsersFault."""
+    """Parse a users file, and return the users by name. Raises UsersFault."""
     try:
         found = json.loads(content)
     except UnicodeDecodeError as error:
@@ -238,7 +238,7 @@ def _has_token(user: User, given: str) -> bool:
 
 
 def _is_bcrypt(stored: str) -> bool:
-    """rqlite's way to keep passwords."""
+    """Return whether a stored password is a bcrypt hash, as rqlite uses."""
     return len(stored) == 60 and stored.startswith(("$2a$", "$2b$", "$2y$"))
 
 

@@ -1,7 +1,6 @@
 """The API as a view of the project: ``path("rqlite/", include("django_raftsqlite.http.urls"))``.
 
-It takes no part in sessions: each request names its own user. So nothing that a browser sends by itself opens
-it, and it needs no CSRF token.
+Each request carries its own credentials, and cookies grant no access, so the view needs no CSRF token.
 """
 
 from __future__ import annotations

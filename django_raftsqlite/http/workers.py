@@ -60,7 +60,7 @@ class Allowed:
 
 
 class _Finished(NamedTuple):
-    """The end of a task, and what it raised."""
+    """The end of a task, with its exception if it failed."""
 
     error: Exception | None
 
@@ -87,7 +87,7 @@ class _Worker:
         _all.add(self)
 
     def begins(self, task: object) -> bool:
-        """Hand a task over, and return False if the process has ended or does not answer."""
+        """Send a task to the worker. Return False if the process has ended or does not answer."""
         try:
             self.pipe.send(task)
             return self.pipe.poll(MAX_WAIT_SECONDS) and bool(self.pipe.recv())
@@ -95,7 +95,7 @@ class _Worker:
             return False
 
     def receive(self, seconds: float) -> object:
-        """Return the next item of a task that was allowed so much time. Raises OverLimit and Unavailable."""
+        """Return the next item of a task whose time limit is ``seconds``. Raises OverLimit and Unavailable."""
         with suppress(EOFError, OSError):
             if self.pipe.poll(seconds + MAX_WAIT_SECONDS):
                 return self.pipe.recv()
@@ -170,7 +170,7 @@ def _begin(task: object) -> _Worker:
 
 
 class _Imported(NamedTuple):
-    """Stands for a registrar in a pickle, and is replaced by what its dotted path names."""
+    """A placeholder for a registrar in a pickle. Unpickling imports the dotted path."""
 
     path: str
 

@@ -17,7 +17,7 @@ from .limits import MIB, MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE_SECON
 
 
 def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]:
-    """The API for a server."""
+    """Return the API as a WSGI application."""
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         # Django would decode the query string with the body's charset, and fails on one such as "hex".
@@ -51,7 +51,7 @@ def _spooled(response: HttpResponse) -> IO[bytes]:
 
 
 def room_for_connections() -> int:
-    """How many connections may be open, after raising this process's limit of open files as far as needed.
+    """Raise this process's limit of open files as needed, and return how many connections may be open.
 
     A node that cannot open a file for its log fails, so clients must never get the last ones.
     """
@@ -67,10 +67,10 @@ def room_for_connections() -> int:
 
 
 def make_server(api: Api, host: str, port: int, *, loads: bool) -> Any:
-    """A waitress server, which listens already; ``run()`` serves until SystemExit. Raises ImportError, OSError.
+    """Return a listening waitress server, whose ``run()`` serves until SystemExit. Raises ImportError and OSError.
 
-    It reads a request to its end before a thread has to do with it, and sends answers without one. So slow clients
-    keep nobody from working. ``loads``: bodies may be as large as a database.
+    Waitress buffers requests and responses outside its worker threads, so slow clients occupy no thread. With
+    ``loads``, a body may be as large as a database.
     """
     from waitress.channel import HTTPChannel  # noqa: PLC0415 - an optional extra
     from waitress.server import BaseWSGIServer, create_server  # noqa: PLC0415
