@@ -40,7 +40,7 @@ LARGEST = 3 * 1024 * 1024
 
 
 class _Process(NamedTuple):
-    """What belongs to one process and one open node."""
+    """The layer's state for one process and one open node."""
 
     pid: int
     node: Gateway
@@ -195,7 +195,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     async def _write(
         self, process: _Process, sql: str, values: tuple[Any, ...], *, channel: str = "", wait: bool = False
     ) -> None:
-        """Return when the hosting process has a write. ``channel`` must have room; ``wait`` awaits the commit."""
+        """Pass a write to the hosting process. ``channel`` must have room; ``wait`` also awaits the commit."""
         outbox, called = process.outbox, monotonic()
 
         def write() -> Relayed:

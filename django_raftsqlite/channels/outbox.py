@@ -56,7 +56,7 @@ class Outbox:
         return int(number) if prefix == self.prefix else None
 
     def write(self, sql: str, values: tuple[Any, ...]) -> Relayed:
-        """Return when the hosting process has a write. Raises Unavailable; a later failure is logged."""
+        """Pass a write to the hosting process. Raises Unavailable; a later failure is logged."""
         statements: list[Asked] = []
         if not self._node.rows(TABLE.lookup):
             self._relay.send(TABLE.statements)
@@ -86,7 +86,7 @@ class Outbox:
         return [values[2] for values in rows if values[:2] == (kind, target)]
 
     def drain(self, most: int, stalled: float) -> bool:
-        """Wait until at most so many writes are under way, unless they have stalled. Return whether it waited."""
+        """Wait until no more than ``most`` writes are pending, or they stall. Return whether the call waited."""
         unsettled = self._relay.unsettled()
         return len(unsettled) > most and self.wait(unsettled[-most - 1], stalled)
 

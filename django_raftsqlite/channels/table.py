@@ -9,7 +9,7 @@ from ..gateway import OwnTable
 
 
 class Kind(enum.IntEnum):
-    """What a row says about its ``target``."""
+    """The kind of a row, which determines the meaning of its ``target`` and ``detail``."""
 
     DIRECT = 1  # a message to a channel; `detail` identifies the message
     GROUP = 2  # a message to a group; `detail` identifies the message
