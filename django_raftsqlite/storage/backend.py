@@ -155,7 +155,7 @@ class GroupStorage(Storage):
 
 
 def group_storage(storage: str | Storage) -> GroupStorage:
-    """Return a storage that is given itself or by its alias in STORAGES. Raises ImproperlyConfigured."""
+    """Return a GroupStorage, given as an object or by its alias in STORAGES. Raises ImproperlyConfigured."""
     found = storages[storage] if isinstance(storage, str) else storage
     if not isinstance(found, GroupStorage):
         raise ImproperlyConfigured(

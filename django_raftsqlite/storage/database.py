@@ -130,7 +130,7 @@ class NodeDatabase:
 
 
 class MemoryDatabase:
-    """The same methods on a private database in memory. Any thread may use it; ``_lock`` guards the connection."""
+    """NodeDatabase's methods on a database in memory. Any thread may use it; ``_lock`` guards the connection."""
 
     closed = False
     next_sweep = 0.0

@@ -1,4 +1,4 @@
-"""Which file had a name at a past moment, and giving the names back after a restore of the site.
+"""Finds the file that had a name at a past moment, and gives names back after a restore of the site.
 
 A file has its name from ``modified`` until it is deleted. A file that was brought back did not have its name in
 between, and a table of such gaps keeps later restores exact. The files' cluster itself is never rewound.

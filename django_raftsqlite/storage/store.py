@@ -149,7 +149,7 @@ class Store:
             after = rows[-1][1]
 
     def children(self, directory: str, page: int = 100) -> tuple[list[str], list[str]]:
-        """Return the subdirectories and the files of a directory, without reading all that lies below it."""
+        """Return a directory's subdirectories and files, without reading all files of the subdirectories."""
         prefix, end = (f"{directory}/", f"{directory}0") if directory else ("", b"")
         directories: dict[str, None] = {}
         files: list[str] = []
@@ -271,7 +271,7 @@ class Store:
         )
 
     def _was_stored(self, file: int) -> bool:
-        """Find out what became of a write with an unknown outcome. After this process's next write, it is final."""
+        """Return whether a write with an unknown outcome stored the file. A further write makes the outcome final."""
         with suppress(OperationalError):
             self._write([(_KILL, (file, float("inf")))])
             return bool(self._rows("SELECT 1 FROM raftsqlite_files WHERE id = ? AND name IS NOT NULL", file))

@@ -1,4 +1,4 @@
-"""Copies files between a directory and the store. Both directions skip what is there, so they can be repeated."""
+"""Copies files between a directory and the store. Both directions skip equal files, so they can be repeated."""
 
 from __future__ import annotations
 
