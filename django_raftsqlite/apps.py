@@ -1,5 +1,4 @@
-"""The application: with it in INSTALLED_APPS there are the commands, the system checks and the admin's page, and web
-servers take part in their group from their start."""
+"""The Django app: commands, system checks and the admin page. It also opens the nodes when a web server starts."""
 
 from __future__ import annotations
 
@@ -10,7 +9,7 @@ __all__ = ["RaftSQLiteConfig"]
 
 
 class RaftSQLiteConfig(AppConfig):
-    """Optional: the ENGINE works without it."""
+    """The app's configuration. The ENGINE also works without the app."""
 
     name = "django_raftsqlite"
     verbose_name = "SQLite (Raft)"

@@ -1,6 +1,6 @@
-"""Several writes as one request, and writes that nobody waits for, for an alias of ``DATABASES``.
+"""Batches of writes, sent as one request, with or without waiting for the results.
 
-What a process hands over takes effect in that order. See :mod:`~.gateway.batches` for how.
+A process's batches take effect in the order of its calls. :mod:`~.gateway.batches` has the mechanism.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ __all__ = [
 logger = logging.getLogger("django_raftsqlite.batches")
 
 Statement = str | tuple[str, Any]
-"""A statement's text, alone or with its parameters, as they are given to a cursor of Django's."""
+"""A statement's text, alone or with its parameters, as for a Django cursor."""
 Answer = Result | Exception
-"""What a statement gave: ``columns``, ``rows``, ``rowcount`` and ``lastrowid``, or the error (of ``django.db``)."""
+"""A statement's result (``columns``, ``rows``, ``rowcount`` and ``lastrowid``), or its ``django.db`` error."""
 Failed = Callable[[Exception], object]
 
 SHOWN = 200
-"""Characters of a statement in the log; its parameters are never there."""
+"""The most characters of a statement that are logged. Parameters are never logged."""
 
 
 @async_unsafe
@@ -177,7 +177,7 @@ def _refuse_within_a_transaction(connection: Any, name: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
-    """What :func:`send` was given."""
+    """The arguments of one call of :func:`send`."""
 
     using: str
     asked: list[tuple[str, Any]]
@@ -188,7 +188,7 @@ class _Sent:
     paced: bool
 
     def deliver(self) -> None:
-        """Hand it over now. Raises nothing that comes from the group."""
+        """Queue the batch now. Cluster errors are reported, not raised."""
         connection = connections[self.using]
         if connection.in_atomic_block:
             self._tell(_run_in_test(connection, self.asked, self.atomic))
@@ -210,7 +210,7 @@ class _Sent:
         self._tell(answers.result() if error is None else [error], node)
 
     def _tell(self, answers: Iterable[Answer | BaseException], node: Gateway | None = None) -> None:
-        """Count, log and report what went wrong."""
+        """Count, log and report the errors among the answers."""
         for answer in answers:
             if not isinstance(answer, Exception):
                 continue
@@ -228,7 +228,7 @@ class _Sent:
 
 
 def _run_in_test(connection: Any, asked: list[tuple[str, Any]], atomic: bool) -> list[Answer]:
-    """Run them in the transaction of a TestCase, of which nothing is to be left."""
+    """Run statements inside a TestCase's transaction, so that they are rolled back with the test."""
     answers: list[Answer] = []
     with transaction.atomic(using=connection.alias):
         for each in asked:

@@ -16,10 +16,10 @@ _WITH_VALUE = frozenset({"init", "separator", "nullvalue", "encoding"})
 
 
 class DatabaseClient(BaseDatabaseClient):
-    """APSW's shell on this node's file, read-only.
+    """APSW's shell on this node's file, read-only. To write, use ``manage.py shell``.
 
-    Read-only, since what is written to the file past the node exists on this node only. APSW's, since another
-    SQLite library would not know the locks and the WAL of this one. To write, use ``manage.py shell``.
+    A write that bypassed the node would not be replicated. The shell is APSW's, so that it uses the same SQLite
+    library as the node.
     """
 
     executable_name = "apsw"
@@ -34,7 +34,7 @@ class DatabaseClient(BaseDatabaseClient):
 
 
 def _split(parameters: Iterable[str]) -> tuple[list[str], list[str]]:
-    """The shell's options, which stand before the file name, and the SQL, which stands after it."""
+    """Split the arguments into the shell's options, which precede the file name, and the SQL, which follows it."""
     options: list[str] = []
     remaining = list(parameters)
     while remaining and remaining[0].startswith("-"):

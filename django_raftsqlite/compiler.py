@@ -1,4 +1,4 @@
-"""Django's SQL compilers; the one for SELECT knows every open transaction, not only those of atomic()."""
+"""Django's SQL compilers. The one for SELECT also recognizes transactions that atomic() did not begin."""
 
 from __future__ import annotations
 

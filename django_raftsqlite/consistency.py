@@ -27,7 +27,7 @@ request_finished.connect(end_request)
 
 
 class _Setting(NamedTuple):
-    """The settings of one block: ``max_staleness`` None is the alias's own, ``seen`` None what the user has seen."""
+    """One block's settings. None means the alias's own ``max_staleness``, or the user's own ``seen`` state."""
 
     level: Level
     max_staleness: float | None
@@ -175,13 +175,14 @@ class reads:
 
 
 class UserSession:
-    """A context manager for a request: what its user has seen of each alias before, and what the request itself does.
+    """A context manager that tracks the database states that a request's user has seen, and the request's writes.
 
-    Inside it, every read that is not ``"local"`` returns at least what ``seen`` has of its alias, unless a block
-    requires something else. ``used`` has the nodes of the aliases that were read or written, ``wrote`` the aliases
-    that were written. Threads and tasks that the request starts share it; it may be entered again after it was left.
-    ``unread`` says why the user's own session could not be read from the cache; nobody knows who that user is then.
-    ``failure`` is the exception that Django has answered with a 500.
+    Inside it, every read that is not ``"local"`` is at least as new as its alias's state in ``seen``, unless a block
+    requires something else. ``used`` has the nodes of the aliases that were read or written, and ``wrote`` has the
+    written aliases. The request's threads and tasks share the object, which may be entered repeatedly.
+
+    ``unread`` is the error that kept the user's session from being read from the cache, which leaves the user
+    unidentified. ``failure`` is the exception that Django has answered with a 500.
     """
 
     def __init__(self, seen: Mapping[str, SeenState] | None = None) -> None:
@@ -209,7 +210,7 @@ _session: ContextVar[UserSession | None] = ContextVar("django_raftsqlite.session
 
 
 def user_session() -> UserSession | None:
-    """That of the request which this code serves, if it has one."""
+    """Return the current request's UserSession, if there is one."""
     return _session.get()
 
 
@@ -221,7 +222,7 @@ before_read: list[Callable[[str, bool], None]] = []
 
 
 class AliasUsage:
-    """The questions and reports of one alias's connection. ``default`` is what the settings require of its reads."""
+    """Gives a connection its read level, and records its writes. ``default`` is the level from the settings."""
 
     def __init__(self, alias: str, default: Freshness, node: NodeConfig) -> None:
         self._alias = alias
@@ -230,7 +231,7 @@ class AliasUsage:
         self._max_staleness = default.max_staleness
 
     def freshness(self) -> Freshness:
-        """Return what is required of a read here and now."""
+        """Return the freshness that a read requires in the current context."""
         alias, session, frame = self._alias, _session.get(), _current.get()
         if session is not None:
             session.used.setdefault(alias, self._node)
@@ -250,13 +251,13 @@ class AliasUsage:
         return Freshness("session" if self._default is LOCAL else self._default.level, self._max_staleness, seen)
 
     def committed(self) -> None:
-        """Something was, or may have been, committed."""
+        """Record that a write was, or may have been, committed."""
         note_commit()
         used_databases[self._alias] = self._node
         self.wrote()
 
     def wrote(self) -> None:
-        """The user of this request is to read that on every node."""
+        """Record a write that this request's user must see on every node."""
         session = _session.get()
         if session is not None:
             session.used.setdefault(self._alias, self._node)

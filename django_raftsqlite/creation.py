@@ -1,4 +1,4 @@
-"""Test databases: a group of one in this process, in a folder of its own that disappears with it."""
+"""Test databases: standalone nodes in this process, each in a temporary folder."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class _Chosen(str):
 class DatabaseCreation(SQLiteDatabaseCreation):
     """Makes, copies and removes test databases.
 
-    A test database needs no cluster whatever the alias's ``OPTIONS`` say: it is a group of one that opens no
+    A test database needs no cluster whatever the alias's ``OPTIONS`` say: it is a cluster of one that opens no
     port, fsyncs nothing and never takes the write lease from a TestCase (see :data:`.configuration.TEST`). It
     lives in a temporary folder; ``TEST["NAME"]`` names another place, and ``--keepdb`` without one keeps it
     beside the database, in ``<NAME>.test/``. Aliases with the same ``NAME`` share one, as they share their node.
@@ -192,7 +192,7 @@ def _remove_folder(folder: Path, pid: int) -> None:
 
 
 def _remove(path: Path) -> None:
-    """Remove a database and what lies beside it. Nobody may have it open."""
+    """Remove a closed database and its auxiliary files."""
     for suffix in ("", "-wal", "-shm", "-journal"):
         path.with_name(path.name + suffix).unlink(missing_ok=True)
     shutil.rmtree(path.with_name(path.name + ".raft"), ignore_errors=True)

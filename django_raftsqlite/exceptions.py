@@ -1,4 +1,4 @@
-"""The exceptions of every layer, as PEP 249 draws them.
+"""The exceptions of all layers, in the hierarchy of PEP 249.
 
 ::
 
@@ -80,7 +80,7 @@ class DataError(DatabaseError):
 
 
 class OperationalError(DatabaseError):
-    """The database could not do it; not necessarily the programmer's fault."""
+    """An operation failed, not necessarily through the programmer's fault."""
 
 
 class IntegrityError(DatabaseError):

@@ -13,7 +13,7 @@ __all__ = ["DatabaseFeatures"]
 
 
 class DatabaseFeatures(SQLiteDatabaseFeatures):
-    """Flags where a replicated SQLite differs from Django's, or this SQLite from the standard library's."""
+    """The flags that differ from Django's, because of replication or APSW's version of SQLite."""
 
     # May several connections of one process open the test database? (It is a file.)
     test_db_allows_multiple_connections = True

@@ -24,7 +24,7 @@ class RaftNode(HealthCheck):
     sync: bool = False
 
     async def run(self) -> None:
-        """Raises ServiceUnavailable that says why not."""
+        """Raise ServiceUnavailable, with the reason, if the node is not ready."""
         why = await asyncio.to_thread(self._look)
         if why is not None:
             raise ServiceUnavailable(f"the node of database {self.alias!r} is not ready: {why}")

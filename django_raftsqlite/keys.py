@@ -1,4 +1,4 @@
-"""Keys with values, in namespaces, for all processes of a group: settings, addresses of services, counters.
+"""Keys with values, in namespaces, for all processes of a cluster: settings, addresses of services, counters.
 
 ::
 
@@ -48,17 +48,17 @@ T = TypeVar("T")
 LONGEST_NAMESPACE: Final = 100
 LONGEST_KEY: Final = 1000
 LARGEST_VALUE: Final = 1024 * 1024
-"""Bytes, in UTF-8."""
+"""The most bytes of a value, in UTF-8."""
 LONGEST_TTL: Final = 100 * 365 * 86400
-"""Seconds."""
+"""The longest time to live, in seconds."""
 AT_ONCE: Final = 1000
 """Keys in one statement."""
 BURIED: Final = 10
-"""Keys whose time is over, and which a write removes along with its own work."""
+"""The most expired keys that a write removes in passing."""
 
 _TABLE: Final = OwnTable(
     "raftsqlite_keys",
-    # `value` is the last one: what lies before a long value is read without it.
+    # `value` comes last, so that SQLite can read the other columns without reading a long value.
     """CREATE TABLE IF NOT EXISTS raftsqlite_keys(
         id INTEGER PRIMARY KEY,
         namespace TEXT NOT NULL,
@@ -282,7 +282,7 @@ class Namespace:
 
 
 def to_json(values: Mapping[str, Any]) -> str:
-    """Keys with their values as one JSON object. Raises ValueError for bytes, which JSON cannot hold."""
+    """Encode keys and their values as one JSON object. Raises ValueError for bytes, which JSON cannot hold."""
     for key, value in values.items():
         if isinstance(value, bytes):
             raise ValueError(f"the value of {key!r} is binary, which JSON cannot hold: read that key by itself")
@@ -301,7 +301,7 @@ def from_json(data: bytes) -> dict[str, Any]:
 
 
 def _parts(items: Iterable[T]) -> Iterator[list[T]]:
-    """At most AT_ONCE of them at a time."""
+    """Yield the items in lists of at most AT_ONCE."""
     left = iter(items)
     while part := [*islice(left, AT_ONCE)]:
         yield part
@@ -316,7 +316,7 @@ def _name(key: str) -> str:
 
 
 def _row(key: str, value: Any, suffix: str = "") -> dict[str, Any]:
-    """The parameters for a key and its value."""
+    """Return the SQL parameters for a key and its value."""
     kept: Any = value
     is_json = False
     if isinstance(value, bytes | bytearray | memoryview):
@@ -348,12 +348,12 @@ def _milliseconds(ttl: float | timedelta | None) -> int | None:
 
 
 def _new_version() -> int:
-    """Never one that the key had before, also if it was gone meanwhile; exact in JavaScript."""
+    """Return a random version, so that even a recreated key gets a new one. JavaScript represents it exactly."""
     return 1 + secrets.randbelow(2**53 - 1)
 
 
 def _end(prefix: str) -> str | None:
-    """The first text, in the order of its characters, after all that begin with ``prefix``; None if there is none."""
+    """Return the least text that sorts after all texts with this prefix, or None if there is none."""
     for place in range(len(prefix) - 1, -1, -1):
         following = ord(prefix[place]) + 1
         if following <= 0x10FFFF:

@@ -1,13 +1,13 @@
-"""Writes whose answer nobody needs: ``last_seen``, page views, lines of a log.
+"""Queued writes whose result the caller does not need, such as ``last_seen``, page views and log lines.
 
 ::
 
     later.update(User.objects.filter(pk=user.pk), last_login=now())
     later.insert(PageView(path=request.path))
 
-They return None at once, go out in this order, and wait neither for the group nor for whoever holds the write lease.
-Within ``atomic()`` they go out after its COMMIT, or never. What the group cannot take in time is dropped, and counted
-in the metrics.
+They return None at once, go out in this order, and wait neither for the cluster nor for whoever holds the write
+lease. Within ``atomic()`` they go out after its COMMIT, or never. What the cluster cannot take in time is dropped,
+and counted in the metrics.
 """
 
 from __future__ import annotations

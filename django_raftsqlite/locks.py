@@ -1,4 +1,4 @@
-"""Locks that the whole cluster knows: :class:`lock`."""
+"""Cluster-wide locks: :class:`lock`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
 SHORTEST_LEASE = 2.0
-"""Seconds. A shorter one could end between two entries of the log."""
+"""The shortest lease in seconds. A shorter one could expire between two log entries."""
 
 
 class Held:
@@ -116,12 +116,12 @@ class lock:
         self._connection: Any = None  # whose transaction encloses the ``async with`` block
 
     def __enter__(self) -> Held:
-        return self._hold(take_kept(connections[self.using], self.name) or self._take(self._look_around()))
+        return self._hold(take_kept(connections[self.using], self.name) or self._take(self._check_transaction()))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._give_back(connections[self.using])
+        self._release(connections[self.using])
 
     async def __aenter__(self) -> Held:
         kept, claim, enclosing = await sync_to_async(self._prepare)()
@@ -142,7 +142,7 @@ class lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await asyncio.shield(asyncio.wrap_future(_in_own_thread(lambda: self._give_back(self._connection))))
+        await asyncio.shield(asyncio.wrap_future(_in_own_thread(lambda: self._release(self._connection))))
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""
@@ -177,8 +177,8 @@ class lock:
     def _another(self) -> lock:
         return lock(self.name, lease=self.lease, wait=self.wait, using=self.using)
 
-    def _look_around(self) -> bytes | None:
-        """Refuse to deadlock with this thread's transaction. Returns that one's claim, if it is a TestCase's."""
+    def _check_transaction(self) -> bytes | None:
+        """Raise if the lock could deadlock with this thread's transaction. Return a TestCase's claim, if any."""
         gateway(self.using)
         connection = connections[self.using]
         claim = lease_claim(connection)
@@ -200,7 +200,7 @@ class lock:
         """Return the lock if this thread's transaction has kept it, the claim, and the transaction's connection."""
         connection = connections[self.using]
         kept = take_kept(connection, self.name)
-        return kept, None if kept else self._look_around(), connection if connection.in_atomic_block else None
+        return kept, None if kept else self._check_transaction(), connection if connection.in_atomic_block else None
 
     def _take(self, claim: bytes | None, given_up: threading.Event | None = None) -> locks.Held:
         with self._mutex:
@@ -216,7 +216,7 @@ class lock:
             self._held = held
         return Held(held, self.using)
 
-    def _give_back(self, connection: Any) -> None:
+    def _release(self, connection: Any) -> None:
         with self._mutex:
             held, self._held = self._held, None
         if held is not None and (connection is None or not keep_until_end(connection, held)):
@@ -232,7 +232,7 @@ def _is_async(function: Callable[..., Any]) -> bool:
 
 
 def _in_own_thread(work: Callable[[], T]) -> Future[T]:
-    """In a shared pool, the tasks that wait for a lock could occupy all threads, and its holder would get none."""
+    """Run a function in a new thread. In a shared pool, waiters could take all threads from the lock's holder."""
     executor = ThreadPoolExecutor(1, "raftsqlite-lock")
     future = executor.submit(work)
     executor.shutdown(wait=False)

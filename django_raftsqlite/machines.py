@@ -1,4 +1,4 @@
-"""Adds a machine to a group and its followers, removes it, or makes it their leader: for the verbs and the admin."""
+"""Adds or removes a machine, or makes it the leader, in a cluster and its following clusters."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from .status import has_begun, has_leader, votes
 __all__ = ["POLL", "change_machine", "follower_address"]
 
 POLL = 0.05
-"""Seconds between two looks at groups that have no leader."""
+"""Seconds between two polls of clusters that have no leader."""
 
 
 def follower_address(alias: str, address: str) -> str:
-    """Return the address in the follower ``alias`` of a machine of its first group. Raises OperationalError."""
+    """Return the address in the follower ``alias`` of a machine of its first cluster. Raises OperationalError."""
     try:
         return shifted(address, port_offset(alias))
     except ValueError as error:
@@ -29,10 +29,10 @@ def follower_address(alias: str, address: str) -> str:
 def change_machine(
     nodes: Mapping[str, Backend], verb: str, address: str, *, learner: bool, timeout: float
 ) -> Iterator[str]:
-    """Do "add", "remove" or "transfer" in all groups, and yield what was done in each. Raises OperationalError.
+    """Do "add", "remove" or "transfer" in all clusters, and yield what was done in each. Raises OperationalError.
 
-    ``nodes`` has the first group first, and ``address`` is the machine's in that group. All groups are checked before
-    one is changed. What already holds is skipped, so that an interrupted change finishes when it is repeated.
+    ``nodes`` has the first cluster first, and ``address`` is the machine's in that cluster. All clusters are checked
+    before one is changed. What already holds is skipped, so that an interrupted change finishes when it is repeated.
     """
     first, *followers = nodes
     if not followers:
@@ -50,7 +50,7 @@ def change_machine(
         return address if alias == first or not address else follower_address(alias, address)
 
     if verb == "remove":
-        # The first group comes last: a machine that leaves it stops hosting all its nodes.
+        # The first cluster comes last: a machine that leaves it stops hosting all its nodes.
         order = [alias for alias in reversed(order) if _has(statuses[alias], address_in(alias))] or [first]
     for alias in order:
         if (obstacle := _obstacle(statuses[alias], verb, address_in(alias))) is not None:
@@ -66,12 +66,12 @@ def change_machine(
             )
             raise OperationalError(f"{alias}: {error}{rest}") from error
         yield f"{alias}: {done}"
-        # The followers go to the machine that the first group has chosen.
+        # The followers go to the machine that the first cluster has chosen.
         address = address or nodes[first].status()["leader"] or ""
 
 
 def _wait_for_leaders(nodes: Mapping[str, Backend], timeout: float) -> dict[str, NodeStatus]:
-    """Return the statuses as soon as every group that has begun has a leader, or else after ``timeout`` seconds."""
+    """Return the statuses once every founded cluster has a leader, or after ``timeout`` seconds."""
     deadline = monotonic() + timeout
     while True:
         statuses = {alias: node.status() for alias, node in nodes.items()}
@@ -85,7 +85,7 @@ def _has(status: NodeStatus, address: str) -> bool:
 
 
 def _obstacle(status: NodeStatus, verb: str, address: str) -> str | None:
-    """Return why the group would refuse the change, as far as this node can tell. Its leader checks again."""
+    """Return why the cluster would refuse the change, as far as this node can tell. Its leader checks again."""
     if not has_leader(status):
         return "has no reachable leader. Try again, or see manage.py raft status"
     left = [member for member in status["members"] if votes(member) and member["address"] != address]

@@ -1,9 +1,8 @@
-"""The figures of all nodes for Prometheus, one by one. Needs prometheus_client (the extra "metrics").
+"""The nodes' metrics for Prometheus. Needs prometheus_client (the extra "metrics").
 
-All figures are a node's, not a process's: counted by the process that hosts it, on behalf of all its processes, and
-asked for by whichever of them is scraped. So it does not matter which worker of a server answers, and nothing is to
-be added up. When another process takes over the node, its counters begin at 0 again, which ``rate()`` knows to
-handle; ``raftsqlite_node_info`` says which process it is.
+The hosting process counts for all of a node's processes, and a scraped process asks it for the figures. So any worker
+may answer, and nothing needs to be summed. When another process takes over the node, the counters restart at 0, which
+``rate()`` handles. ``raftsqlite_node_info`` names the hosting process.
 """
 
 from __future__ import annotations
@@ -102,7 +101,7 @@ def _info(seen: Sample) -> Values:
 
 FIGURES: tuple[Figure, ...] = (
     Figure(InfoMetricFamily, "node", "The node, and the process that hosts it and keeps its counters.", _info),
-    # The node and its group
+    # The node and its cluster
     _gauge("leads", "1 while this node leads its cluster, otherwise 0.", lambda s: s["role"] == "leader"),
     _gauge(
         "has_leader",

@@ -1,4 +1,4 @@
-"""A user who wrote on one node reads it on every other: :class:`SessionConsistencyMiddleware`."""
+"""Read-your-writes across nodes: :class:`SessionConsistencyMiddleware`."""
 
 from __future__ import annotations
 
@@ -85,14 +85,14 @@ class SessionConsistencyMiddleware:
         return self._finished(request, response, session)
 
     async def __acall__(self, request: HttpRequest) -> HttpResponseBase:
-        """The same, awaited."""
+        """Handle a request under ASGI."""
         session = UserSession(self._seen(request))
         with session:
             response: HttpResponseBase = await self.get_response(request)
         return self._finished(request, response, session)
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponseBase | None:
-        """The view raised; None leaves it to the others."""
+        """Answer a view's Unavailable if the request may be repeated. Otherwise return None."""
         session = user_session()
         return None if session is None else self._refusal(request, exception, session)
 
@@ -162,7 +162,7 @@ class SessionConsistencyMiddleware:
         return response
 
     def _newer(self, session: UserSession) -> dict[str, SeenState]:
-        """Return what the user has seen by now, of the aliases where that is more than before."""
+        """Return the states that the user has now seen, for the aliases where they are newer than the token's."""
         newer: dict[str, SeenState] = {}
         for alias, node in session.used.items():
             before = session.seen.get(alias)
@@ -193,7 +193,7 @@ class SessionConsistencyMiddleware:
             httponly=True,
             samesite="Lax",
         )
-        # A cache must not hand it to others, nor their state to this user.
+        # A shared cache must not mix the responses of users with different tokens.
         patch_vary_headers(response, [self.header_name, "Cookie"])
 
     def _stream_within(self, response: StreamingHttpResponse, session: UserSession) -> None:

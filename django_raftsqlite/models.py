@@ -1,4 +1,4 @@
-"""A model without a table: Django keeps permissions, and to whom they were granted, for those of models only."""
+"""A model without a table, which exists because Django attaches permissions only to models."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ __all__ = ["Raft"]
 
 
 class _Nothing(models.Manager[Any]):
-    """Returns no rows, and asks no table for them, for programs that go through all models, as dumpdata does."""
+    """A manager that returns no rows without a query, for programs such as dumpdata that visit all models."""
 
     def get_queryset(self) -> models.QuerySet[Any]:
         return super().get_queryset().none()
 
 
 class Raft(models.Model):
-    """The Raft group, as something that may be looked at and acted on."""
+    """The cluster, as the subject of the admin page's permissions."""
 
     objects = _Nothing()
 

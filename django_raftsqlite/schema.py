@@ -1,4 +1,4 @@
-"""The schema editor: Django's own, which here avoids table rebuilds and keeps its place among the writers."""
+"""Django's schema editor, extended to avoid table rebuilds and to keep the write lease."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ the change).
 """
 
 later_failed = Signal()
-"""Sent by the process that wrote it when a write of :mod:`~.later` has failed: not when it was dropped.
+"""Sent by the writing process when a write of :mod:`~.later` has failed, but not when it was dropped.
 
 Arguments: ``model`` (the class) and ``code`` (str: SQLite's name of the error, as "SQLITE_CONSTRAINT_UNIQUE", or that
 of the exception).
@@ -92,7 +92,7 @@ SIGNALS: dict[type, Signal] = {
     MemberChanged: member_changed,
     LaterFailed: later_failed,
 }
-"""Which signal tells of which event of a node; its arguments are the event's fields."""
+"""The signal for each of a node's events. The event's fields are the signal's arguments."""
 
 
 @dataclass(frozen=True)
@@ -114,7 +114,7 @@ class Sender:
 
 
 backup_finished = Signal()
-"""Sent when `manage.py raft backup` has taken a backup, or has failed to, by the process that did.
+"""Sent by the process of `manage.py raft backup` when a backup has succeeded or failed.
 
 ``sender`` is the class DatabaseWrapper. Arguments: ``using`` (the alias), ``node`` (the address of the node),
 ``place`` (str: where to), ``manifest`` (a :class:`~.backups.manifest.Manifest`, or None where it failed), ``seconds``

@@ -82,7 +82,7 @@ def has_leader(status: NodeStatus) -> bool:
 
 
 def has_begun(status: NodeStatus) -> bool:
-    """Return whether the node has any entry of a leader. Until then, its group may not exist yet."""
+    """Return whether the node has any entry of a leader. Until then, its cluster may not exist yet."""
     return status.get("last_index", status["commit_index"]) > 1
 
 

@@ -1,4 +1,4 @@
-"""Tokens that say what somebody has seen of the databases, for whoever reads next, on whatever node."""
+"""Session tokens: signed database states that a later read on any node must have reached."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
 
 
 def committed(config: NodeConfig) -> SeenState:
-    """Return the state that a read would see that begins now on this node. Raises the driver's OperationalError."""
+    """Return the state that a read on this node would see now. Raises the driver's OperationalError."""
     with borrowed(open_node(config).readers) as reader:
         base = read_base(reader)
     return SeenState(base.lineage, base.version)
 
 
 def encode(seen: Mapping[str, SeenState]) -> str:
-    """A token of what was seen of these aliases."""
+    """Return a signed token for the states of these aliases."""
     value = {alias: [urlsafe_b64encode(one.lineage).decode(), one.version] for alias, one in seen.items()}
     return Signer(salt=SALT).sign_object(value)
 

@@ -1,4 +1,4 @@
-"""``path("raft/", include("django_raftsqlite.urls"))``: probes for everybody, state and figures for those who may."""
+"""``path("raft/", include("django_raftsqlite.urls"))``: public probes, and the protected status and metrics."""
 
 from __future__ import annotations
 

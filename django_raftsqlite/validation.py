@@ -1,4 +1,4 @@
-"""System checks ``raftsqlite.*``; the page "System checks" (docs/checks.md) has them one by one."""
+"""The system checks ``raftsqlite.*``, which docs/checks.md lists."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def check_deployment(
 
 
 def check_alias(alias: str, settings_dict: dict[str, Any]) -> Messages:
-    """Every error and warning about one alias, by its settings and files."""
+    """Return the errors and warnings about one alias's settings and files."""
     found: Messages = [
         checks.Error(f"{problem.path} {problem.text}", hint=problem.advice or None, id=f"raftsqlite.{problem.id}")
         for problem in find_problems(alias, settings_dict)
@@ -77,7 +77,7 @@ def check_alias(alias: str, settings_dict: dict[str, Any]) -> Messages:
 
 
 def check_group(alias: str, settings_dict: dict[str, Any]) -> Messages:
-    """Every warning about one alias by what its node knows; none where no process hosts that."""
+    """Return the warnings about one alias's running node, or none if no process hosts it."""
     configuration = _configured(alias, settings_dict)
     status = None if configuration is None else node_checks.status_of(configuration.node)
     if configuration is None or status is None:
@@ -90,7 +90,7 @@ def _ours() -> dict[str, dict[str, Any]]:
 
 
 def _configurations() -> dict[str, Configuration]:
-    """Those of the aliases that have no error of their own."""
+    """Return the configurations of the aliases whose settings are valid."""
     found = {alias: _configured(alias, each) for alias, each in _ours().items()}
     return {alias: each for alias, each in found.items() if each is not None}
 
