@@ -1,4 +1,4 @@
-"""What a verb of ``manage.py raft`` works with: its options, its database, and the command's output."""
+"""The context of a ``manage.py raft`` verb: its options, its database, and the command's output."""
 
 from __future__ import annotations
 

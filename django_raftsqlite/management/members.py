@@ -1,4 +1,4 @@
-"""What the verbs that change the members share."""
+"""Helpers for the verbs that change the members."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHANGE_TIMEOUT_SECONDS = 10.0
 
 
 def change_members(context: Context, change: str, *, learner: bool = False) -> None:
-    """Ask for a change in a group and its followers, through the processes that host them. Raises CommandError."""
+    """Ask for a change in a cluster and its followers, through the processes that host them. Raises CommandError."""
     address = context.options["address"]
     if address:
         check_address(address)
@@ -23,6 +23,6 @@ def change_members(context: Context, change: str, *, learner: bool = False) -> N
 
 
 def address_in(group: Context, address: str, asked: Context) -> str:
-    """Return the address in ``group`` of the machine that has ``address`` in the group that was ``asked`` for."""
+    """Translate a machine's ``address`` in the ``asked`` cluster to its address in ``group``."""
     with command_errors():
         return address if group is asked else follower_address(group.alias, address)

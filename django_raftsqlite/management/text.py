@@ -1,4 +1,4 @@
-"""Text for the terminal: a node's status, and what the members of a group found when they verified their content."""
+"""Formats a node's status and the results of a verification for the terminal."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ..status import votes
 from ..verdict import Verdict
 
 FAR_SECONDS = 0.005
-"""Seconds of a round trip that are worth a word."""
+"""The shortest round trip that the status mentions."""
 
 
 def render_verdict(verdict: Verdict) -> str:
@@ -161,7 +161,7 @@ def _members(status: NodeStatus) -> Iterable[str]:
 
 
 def at_work(status: NodeStatus) -> str:
-    """Return the transactions of all nodes as a table, and whose are not known."""
+    """Return a table of all nodes' transactions, and name the nodes whose transactions are unknown."""
     rows = [("id", "node", "process", "thread", "age", "state", "last statement")]
     rows += [
         (
@@ -203,7 +203,7 @@ def _archive(archive: ArchiveStatus, backup: BackupStatus | None) -> str:
 
 
 def _snapshots(told: SnapshotsStatus) -> Iterable[str]:
-    """Say which members receive a copy of whose database, and how far that is."""
+    """Describe the snapshot transfers and their progress."""
     for sent in told.get("sending") or ():
         yield f"to {sent['to']}: {_share(sent)} sent"
     receiving = told.get("receiving")
@@ -218,7 +218,7 @@ def _share(transfer: SendingStatus | ReceivingStatus) -> str:
 
 
 def _distance(status: NodeStatus) -> Iterable[tuple[str, str]]:
-    """Yield the election timeout, and how far the other members are, where they are not near."""
+    """Yield the election timeout, and the round trips to distant members."""
     trips = {m["address"]: trip for m in status["members"] if (trip := m.get("round_trip")) is not None}
     if status.get("election_timeout") is not None:
         far = ", ".join(f"{address} {1000 * trip:.0f} ms" for address, trip in trips.items() if trip >= FAR_SECONDS)
@@ -234,7 +234,7 @@ def _promotions(status: NodeStatus) -> Iterable[tuple[str, str]]:
 
 
 def _placement(status: NodeStatus) -> Iterable[tuple[str, str]]:
-    """Yield the zones that the group cannot lose, and for how long a transfer overrides priorities."""
+    """Yield the zones that the cluster cannot lose, and for how long a transfer overrides priorities."""
     for zone in status.get("critical_zones") or ():
         yield "ZONE", f"if {zone!r} is lost, no majority is left"
     if paused := status.get("priorities_paused"):
@@ -242,7 +242,7 @@ def _placement(status: NodeStatus) -> Iterable[tuple[str, str]]:
 
 
 def _protocol(told: ProtocolStatus) -> str:
-    """Say which protocol the group uses, and which members keep it from using this node's newest one."""
+    """Say which protocol the cluster uses, and which members keep it from using this node's newest one."""
     used = known(told.get("used"))
     if not told.get("waits_for"):
         return used
@@ -286,7 +286,7 @@ class Found:
     status: int
 
     def render(self) -> str:
-        """Return a table, and what it means."""
+        """Return a table of the members' results, and a conclusion."""
         rows = [["member", "content", "log index", "hash", "bytes", "seconds"]]
         for each in self.told:
             values = (each["answer"], each["index"], each["digest"], each["bytes"], each["seconds"])

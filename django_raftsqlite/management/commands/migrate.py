@@ -1,4 +1,4 @@
-"""``manage.py migrate`` for a group: every machine may run it at once. One works, and the others wait for it."""
+"""``manage.py migrate`` for a cluster. All machines may run it at once: one migrates, and the others wait."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
 LEASE_SECONDS = 10.0
-"""Seconds. If the process that migrates is killed, the next one begins after about as long."""
+"""The lock's lease. If the migrating process is killed, the next one begins after about this long."""
 WAIT_SECONDS = 3600.0
 POLL_SECONDS = 1.0
 
@@ -50,7 +50,7 @@ else:
 
 
 class Command(Overridden):
-    """Migrates under a lock of the group, then updates the planner's statistics.
+    """Migrates under a lock of the cluster, then updates the planner's statistics.
 
     A migration and its row in ``django_migrations`` are committed together, and only while the lock is held.
     Django commits them separately if the migration has deferred SQL, or is reversed.

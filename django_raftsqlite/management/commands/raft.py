@@ -1,4 +1,4 @@
-"""``manage.py raft`` manages a node and its group. Each of its verbs is a module in ``management/verbs``."""
+"""``manage.py raft`` manages a node and its cluster. Each of its verbs is a module in ``management/verbs``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The folder of a local cluster: its secret, its shape, and what each node's environment says."""
+"""The layout of a local cluster: its folders, ports and secret, and each node's environment."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ class ClusterError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PlannedNode:
-    """One node: ``number`` counts from 1, ``port`` is its pages', ``addresses`` are its members by alias.
+    """One node. ``number`` counts from 1, ``port`` is its HTTP port, and ``addresses`` has its Raft addresses.
 
-    ``settings`` maps an alias to what its environment variable says.
+    ``settings`` maps an alias to the content of its environment variable.
     """
 
     number: int
@@ -36,12 +36,12 @@ class PlannedNode:
 
     @property
     def name(self) -> str:
-        """``"node1"``"""
+        """The node's name, such as ``"node1"``."""
         return f"node{self.number}"
 
     @property
     def url(self) -> str:
-        """Where its pages are."""
+        """The URL of the node's web server."""
         return f"http://{LOOPBACK}:{self.port}/"
 
 
@@ -56,8 +56,8 @@ def plan_cluster(
 ) -> tuple[PlannedNode, ...]:
     """Lay out ``nodes`` nodes with consecutive ports, and make their folders in ``directory``.
 
-    Every alias is a group of its own, with its own range of Raft ports. An address is a member's identity and
-    a folder keeps the shape it was made with. ``follows`` maps a follower to its first group. Raises ClusterError.
+    Every alias is a cluster of its own, with its own range of Raft ports. An address is a member's identity and
+    a folder keeps the shape it was made with. ``follows`` maps a follower to its first cluster. Raises ClusterError.
     """
     if nodes < 1:
         raise ClusterError(f"--nodes is {nodes}: use at least 1, preferably 3 or 5")
@@ -97,7 +97,7 @@ def plan_cluster(
 
 
 def require_free_ports(nodes: Sequence[PlannedNode]) -> None:
-    """Raises ClusterError that names the first port somebody else listens on."""
+    """Raise ClusterError for the first port that is already in use."""
     for node in nodes:
         raft_ports = [int(address.rpartition(":")[2]) for address in node.addresses.values()]
         for option, port in (("--port", node.port), *(("--raft-port", port) for port in raft_ports)):

@@ -25,7 +25,7 @@ VARIABLE = "RUNCLUSTER_NODE"
 UNAFFECTED = frozenset({None, "runcluster", "test", "testserver"})
 
 NodeSettings = Mapping[str, Mapping[str, Any]]
-"""What is merged over each alias."""
+"""The settings that override each alias's own."""
 
 
 @contextmanager
@@ -50,7 +50,7 @@ def announced(nodes: Sequence[NodeSettings]) -> Iterator[bool]:
 
 
 def use_running_cluster() -> None:
-    """Make this management command a guest of a node of the running cluster, if there is one, and say so.
+    """Attach this management command to a node of the running cluster, if there is one, and say so.
 
     Raises ImproperlyConfigured if :data:`VARIABLE` names no node.
     """

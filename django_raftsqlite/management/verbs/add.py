@@ -1,4 +1,4 @@
-"""``manage.py raft add`` adds a member to the group."""
+"""``manage.py raft add`` adds a member to the cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``manage.py raft load`` replaces the group's content by any SQLite file."""
+"""``manage.py raft load`` replaces the cluster's content by any SQLite file."""
 
 from __future__ import annotations
 

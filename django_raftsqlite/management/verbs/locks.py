@@ -1,4 +1,4 @@
-"""``manage.py raft locks`` lists the group's locks."""
+"""``manage.py raft locks`` lists the cluster's locks."""
 
 from __future__ import annotations
 

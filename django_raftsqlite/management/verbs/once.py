@@ -1,4 +1,4 @@
-"""``manage.py raft once`` runs a command on one machine of the group in each period."""
+"""``manage.py raft once`` runs a command on one machine of the cluster in each period."""
 
 from __future__ import annotations
 

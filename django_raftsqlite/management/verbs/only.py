@@ -1,4 +1,4 @@
-"""``manage.py raft only`` runs a command on one machine of the group at a time."""
+"""``manage.py raft only`` runs a command on one machine of the cluster at a time."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Record the members' new addresses, in each group that does not know them yet."""
+    """Record the members' new addresses, in each cluster that does not know them yet."""
     addresses = {old: new for old, _, new in (pair.partition("=") for pair in context.options["addresses"])}
     for address in (*addresses, *addresses.values()):
         check_address(address, "Write OLD=NEW, each as HOST:PORT")

@@ -1,4 +1,4 @@
-"""``manage.py raft recover`` starts a new group from this node's data; see ``node/start/recovery.py``."""
+"""``manage.py raft recover`` starts a new cluster from this node's data; see ``node/start/recovery.py``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Print the plans of all groups, and carry them out if ``--yes`` was given."""
+    """Print the plans of all clusters, and carry them out if ``--yes`` was given."""
     options = context.options
     for address in options["members"]:
         check_address(address)
@@ -85,7 +85,7 @@ def run(context: Context) -> None:
 
 
 def _plan_among_others(group: Context, members: list[str], *, follower: bool) -> Plan | str:
-    """Return the plan for one of several groups, or why it needs none. Raises CommandError."""
+    """Return the plan for one of several clusters, or why it needs none. Raises CommandError."""
     config = group.config
     known = members_file.read(config.folder)
     if follower and (known is None or not known.roles):

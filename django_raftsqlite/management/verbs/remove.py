@@ -1,4 +1,4 @@
-"""``manage.py raft remove`` removes a member from the group."""
+"""``manage.py raft remove`` removes a member from the cluster."""
 
 from __future__ import annotations
 

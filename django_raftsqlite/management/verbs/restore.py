@@ -1,4 +1,4 @@
-"""``manage.py raft restore`` puts a backup, or the state of a past moment, into the group or into a new file."""
+"""``manage.py raft restore`` restores a backup or a past moment, into the cluster or a new file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``manage.py raft serve`` runs a machine: the nodes of all groups, the web server, the workers and the backups."""
+"""``manage.py raft serve`` runs a machine's nodes, web server, workers and backups."""
 
 from __future__ import annotations
 

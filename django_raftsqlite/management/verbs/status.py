@@ -1,4 +1,4 @@
-"""``manage.py raft status`` shows a node and its group."""
+"""``manage.py raft status`` shows a node and its cluster."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Show the status. The exit status is 1 if the group, or one that follows it, has no reachable leader."""
+    """Show the status. The exit status is 1 if the cluster, or one that follows it, has no reachable leader."""
     context.check_database()  # waiting does not help against a wrong alias
     if context.options["wait"] is not None:
         deadline = monotonic() + context.options["wait"]
@@ -63,7 +63,7 @@ def run(context: Context) -> None:
 
 
 def _show(context: Context) -> bool:
-    """Show the group and its followers, below a verdict on all groups. Return whether all those shown can write."""
+    """Show the cluster and its followers, below a verdict on all. Return whether those shown can write."""
     own = context.status()
     as_json = context.options["format"] == "json"
     machine = with_followers(context.alias)
