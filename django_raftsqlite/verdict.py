@@ -252,7 +252,7 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
     if len(versions) > 1:
         yield Finding(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
     full = [each["address"] for each in voters if (each.get("space") or {}).get("room", FULL_BYTES) < FULL_BYTES]
-    if voters and 2 * len(full) >= len(voters):
+    if full and 2 * sum(each["address"] in {*full, *away} for each in voters) >= len(voters):
         yield Finding(
             f"Writes are refused, because these disks are full: {', '.join(full)}. Delete rows in small "
             "transactions, delete other files, or enlarge the disks.",

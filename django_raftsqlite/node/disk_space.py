@@ -42,11 +42,6 @@ MEASURE_TIGHT_SECONDS = 0.1
 """The interval between disk measurements while entries are being applied and the disk is short of AMPLE_BYTES."""
 OLD_REPORT_SECONDS = 7.0
 """The assumed age of a report from an older release, which does not say when the disk was measured."""
-LATE_REPORT_SECONDS = 10.0
-"""How long a reachable member's report of its disk space stays valid.
-
-The time is generous because reports arrive late under heavy writing, which is when they matter most.
-"""
 MAX_SAMPLES = 4096
 
 _JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
@@ -110,8 +105,8 @@ class DiskSpace:
     space.
 
     Every member keeps a *floor* of free space, for cleanup and for unforeseen needs. Each member reports its free
-    space together with the log index at which it measured, and the bytes committed after that index are subtracted. A
-    member without a recent report is assumed to have enough space.
+    space together with the log index at which it measured, and the bytes committed after that index are subtracted.
+    An unreachable member has no room. A connected member that reports no space, like an older release, has enough.
 
     The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and replaces ``report`` and the
     limits.
@@ -186,19 +181,19 @@ class DiskSpace:
             address: budget.after(ahead + stored, 2 * ahead + passing) for address, budget in self._budgets.items()
         }
         full = {address for address, budget in left.items() if budget.margin < 0}
-        if not full or self._is_minority(full):
+        if self._can_do_without(full):
             return None
         cleanup = cleanup_in(item)
         if cleanup is Cleanup.PARTLY:
             full = {address for address in full if left[address].spare < -left[address].lendable}
-        if cleanup is Cleanup.ONLY or self._is_minority(full):
+        if cleanup is Cleanup.ONLY or self._can_do_without(full):
             return None
         return self._explain(full & self._driver.view.members.voters, stored + passing)
 
     def of_member(self, address: str, space: Space) -> Space:
         """Return a member's disk usage as the status shows it, given the ``space`` that the member reported.
 
-        If the report is recent, add ``pending`` (the bytes committed since the report) and ``room`` (the bytes that
+        For a connected member, add ``pending`` (bytes committed since the report) and ``room`` (the bytes that
         can still be stored in the database).
         """
         shown = {key: size for key, size in space.items() if key not in {"index", "pages"}}
@@ -208,9 +203,11 @@ class DiskSpace:
                 shown["room"] = budget.room
         return shown
 
-    def _is_minority(self, full: set[str]) -> bool:
-        members = self._driver.view.members
-        return members.quorum(members.voters - full)
+    def _can_do_without(self, full: set[str]) -> bool:
+        """Return whether no voter is ``full``, or the other connected voters are a majority."""
+        view = self._driver.view
+        voters = view.members.voters
+        return voters.isdisjoint(full) or view.members.quorum((voters - full) & {*view.connected, self._address})
 
     def _explain(self, full: set[str], needed: int) -> str:
         reports = self._reports()
@@ -219,6 +216,9 @@ class DiskSpace:
             f"(the last {self._budgets[address].floor / MIB:.0f} MiB are kept for cleaning up)"
             for address in sorted(full)
         )
+        view = self._driver.view
+        if away := view.members.voters - {*view.connected, self._address}:
+            members += f", and {', '.join(sorted(away))} cannot be reached"
         size = f" (at least {needed // MIB} MiB)" if needed >= MIB else ""
         return (
             f"database or disk is full: too few voters have room for this write{size}: {members}. Delete rows in "
@@ -226,10 +226,12 @@ class DiskSpace:
         )
 
     def _reports(self) -> dict[str, Space]:
-        """Return the recent disk space reports of this node and of the reachable members, by address."""
-        peers, since = self._member_reports.latest, monotonic() - LATE_REPORT_SECONDS
-        recent = [peer for peer in self._driver.view.connected if peer in peers and peers[peer]["heard"] > since]
-        reports = {peer: peers[peer].get("space") or {} for peer in recent}
+        """Return the latest disk space reports of this node and of the connected members, by address.
+
+        Old reports count too, because reports arrive late under heavy writing, which is when they matter most.
+        """
+        latest = self._member_reports.latest
+        reports = {peer: latest[peer].get("space") or {} for peer in self._driver.view.connected if peer in latest}
         return {**reports, self._address: self.report}
 
     def _sample(self, now: float, oldest_needed: int) -> None:

@@ -6,8 +6,10 @@ from contextlib import contextmanager
 from unittest import mock
 
 from django_raftsqlite.exceptions import Unavailable
+from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.disk_space import MIB, Budget, DiskSpace
 from django_raftsqlite.sqlite import free_space
+from django_raftsqlite.verdict import findings_of
 
 from .scripted import scripted
 
@@ -70,11 +72,33 @@ def test_writes_are_refused_only_while_a_majority_lacks_room():
 
 def test_the_last_report_of_an_unreachable_member_refuses_nothing():
     with cluster() as made:
-        made.leave(MIB, made.first, made.third)
-        assert is_full(write(made, INSERT))
+        made.leave(MIB, made.third)
         made.silence(made.third)
         made.let_pass(11.0)
         assert write(made, INSERT) is None
+
+
+def test_an_unreachable_voter_does_not_count_as_having_room():
+    with cluster() as made:
+        made.leave(MIB, made.first)
+        made.third.kill()
+        made.let_pass(3.0)
+        error = write(made, INSERT)
+        assert is_full(error) and f"{made.third.address} cannot be reached" in str(error)
+        status = made.do(made.first, lambda _: made.first.host.status()).result
+        assert any("Writes are refused" in each.text for each in findings_of(status, 0.0))
+        assert write(made, "DELETE FROM note") is None
+        made.third.boot()
+        made.let_pass(3.0)
+        assert write(made, INSERT) is None
+
+
+def test_a_full_member_stays_full_while_its_reports_are_late():
+    with cluster() as made:
+        made.leave(MIB, made.second, made.third)
+        with mock.patch.object(MemberReports, "announce"):
+            made.let_pass(11.0)
+            assert is_full(write(made, INSERT))
 
 
 def test_a_small_site_on_a_large_disk_that_is_nearly_full_keeps_writing():

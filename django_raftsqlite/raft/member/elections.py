@@ -124,7 +124,7 @@ class Elections:
         raft = self._raft
         if raft.is_leader and raft.last_index < index and 0 < term <= raft.term:
             return raft.commit_index, raft.last_index
-        if index > self._committed:
+        if (index, term) > (self._committed, self._committed_term):
             self._committed, self._committed_term, self._committed_there = index, term, peer
         return None
 
@@ -133,11 +133,11 @@ class Elections:
 
         The evidence is that this member has committed an entry with a later term but a lower index than the peer's.
         The peer's log has then diverged, so the peer's report is discarded and no longer keeps this member from
-        leading.
+        leading. An older release may report no term, which is stored as 0 and proves nothing.
         """
         raft = self._raft
         commit = raft.commit_index
-        if commit >= self._committed or (raft.term_at(commit) or 0) <= self._committed_term:
+        if commit >= self._committed or not 0 < self._committed_term < (raft.term_at(commit) or 0):
             return False
         self._committed = 0
         return True

@@ -17,6 +17,7 @@ FACT: Final = "history"
 _NEWEST = 8
 _TERMS = 3
 _MARK = re.compile(r"(\d{1,18})\.(\d{1,18}):([0-9a-f]{8})")
+_POSITION = re.compile(r"(\d{1,18})\.(\d{1,18})")
 
 
 def marks(log: RaftLog) -> str:
@@ -24,7 +25,8 @@ def marks(log: RaftLog) -> str:
 
     The summary is the commit index, followed by ``index.term:checksum`` for a sample of entries, as in
     ``"16 16.2:0a1b2c3d 17.2:..."``. The sample has the newest entries, the first entries of the latest terms, and
-    older entries at growing distances, up to MAX_FACT_LENGTH characters.
+    older entries at growing distances, up to MAX_FACT_LENGTH characters. If the log begins at the commit index, that
+    entry has no checksum, because a snapshot's first entry is made up. Older releases ignore such a mark.
     """
     if log.fault is not None:
         return ""
@@ -35,6 +37,8 @@ def marks(log: RaftLog) -> str:
     wanted = dict.fromkeys([committed, log.last_index, *milestones, *(committed - step for step in steps)])
     checksums = milestones | log.checksums([index for index in wanted if index > log.first_index])
     text = str(committed)
+    if committed > 1 and committed not in checksums and (term := log.term_at(committed)):
+        text += f" {committed}.{term}"
     for index in wanted:
         if index in checksums:
             term, checksum = checksums[index]
@@ -48,7 +52,7 @@ def marks(log: RaftLog) -> str:
 def committed(peer_marks: str) -> tuple[int, int]:
     """Return a peer's commit index and that entry's term, from its log summary (:func:`marks`); 0 where unknown."""
     number, _, rest = peer_marks.partition(" ")
-    match = _MARK.match(rest)
+    match = _POSITION.match(rest)
     if not number.isdecimal() or match is None or match[1] != number:
         return int(number) if number.isdecimal() else 0, 0
     return int(number), int(match[2])
@@ -56,7 +60,7 @@ def committed(peer_marks: str) -> tuple[int, int]:
 
 def log_end(peer_marks: str) -> tuple[int, int]:
     """Return (term, index) of a peer's last entry, from the summary of its log (:func:`marks`); (0, 0) if unknown."""
-    return max(((int(term), int(index)) for index, term, _ in _MARK.findall(peer_marks)), default=(0, 0))
+    return max(((int(term), int(index)) for index, term in _POSITION.findall(peer_marks)), default=(0, 0))
 
 
 def parting(log: RaftLog, peer_marks: str) -> tuple[int, int] | None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.raft.net.handshake import MAX_FACT_LENGTH
-from django_raftsqlite.raft.net.history import marks, parting
+from django_raftsqlite.raft.net.history import committed, log_end, marks, parting
 from django_raftsqlite.raft.storage.log import LogFault, RaftLog
 
 
@@ -103,3 +103,11 @@ def test_who_had_the_log_open_meanwhile_and_knows_nothing_of_terms_is_noticed(tm
     again.sync()
     again.close()
     assert RaftLog(tmp_path / "ours", durable=False).milestones.all == []
+
+
+def test_a_log_that_begins_at_its_commit_index_still_names_its_end_and_term(tmp_path: Path) -> None:
+    truncated = log_of(tmp_path / "truncated", "abCDEFGH")
+    truncated.restart(8, 2, truncated.members)
+    truncated.sync()
+    assert (committed(marks(truncated)), log_end(marks(truncated))) == ((8, 2), (2, 8))
+    assert parting(log_of(tmp_path / "whole", "abCDEFGH"), marks(truncated)) is None
