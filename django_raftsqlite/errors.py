@@ -109,7 +109,7 @@ class ErrorWrapper(DatabaseErrorWrapper):
     ) -> None:
         if exc_type is None or issubclass(exc_type, Error):  # an inner wrapper has already translated it
             return
-        django_class = DJANGO_CLASS.get(exc_type)
+        django_class = next(filter(None, map(DJANGO_CLASS.get, exc_type.__mro__)), None)
         if django_class is None or exc_value is None:
             super().__exit__(exc_type, exc_value, traceback)
             return

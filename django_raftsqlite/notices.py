@@ -24,6 +24,7 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from .common.clock import monotonic
+from .common.shortages import outlives_shortages
 from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
 __all__ = [
@@ -273,9 +274,10 @@ class Notifier:
     def _need_thread(self) -> None:
         self._waited = monotonic()
         if not self._running:
-            self._running = True
             threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True).start()
+            self._running = True
 
+    @outlives_shortages
     def _watch(self) -> None:
         seen: _Place | None = None
         index = 0

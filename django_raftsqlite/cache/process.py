@@ -15,6 +15,7 @@ from typing import NamedTuple
 import apsw
 from django.db import connections
 
+from ..common.shortages import outlives_shortages
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
 from ..gateway.batches import Answer
@@ -101,7 +102,11 @@ class ProcessCache:
         if store.folder is not None:
             adopt_orphans(store.folder, self._adopt)
             store.on_close(self.close)
-            threading.Thread(target=self._retry_deletions, name="raftsqlite-cache", daemon=True).start()
+            try:
+                threading.Thread(target=self._retry_deletions, name="raftsqlite-cache", daemon=True).start()
+            except RuntimeError:
+                self.close()  # which gives the adopted keys back
+                raise
 
     def close(self) -> None:
         """End the thread, and leave what is still owed to another process of this machine."""
@@ -479,6 +484,7 @@ class ProcessCache:
         with self._lock:
             self.owe([key for key in keys if key not in self._changes], None)
 
+    @outlives_shortages
     def _retry_deletions(self) -> None:
         """Keep deleting what this process owes, and what processes that have ended owed."""
         while not self._closed and self.store.folder is not None:

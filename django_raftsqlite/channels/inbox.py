@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 from ..gateway import Gateway
 from .outbox import Outbox
 from .table import AFTER, NEWEST, TABLE, Kind, Row
@@ -210,8 +211,8 @@ class Inbox:
 
     def _queue(self, channel: str) -> _Queue:
         if not self._running:
-            self._running = True
             threading.Thread(target=self._follow, name="raftsqlite-channels", daemon=True).start()
+            self._running = True
         if channel not in self._queues:
             self._queues[channel] = _Queue(self._capacity(channel))
         return self._queues[channel]
@@ -228,6 +229,7 @@ class Inbox:
             with suppress(RuntimeError):  # the loop is closed, and its tasks with it
                 loop.call_soon_threadsafe(_resolve, waiters)
 
+    @outlives_shortages
     def _follow(self) -> None:
         index, swept = 0, monotonic()
         while not self._node.closed:

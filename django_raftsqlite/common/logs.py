@@ -12,6 +12,7 @@ import os
 import queue
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 
 OWN_THREADS = "raftsqlite"
 """The prefix of the names of this package's threads."""
@@ -61,9 +62,9 @@ class Delivery:
             self._left_out += 1
             return
         self._waiting.put((handler, record))
-        if self._thread is None:
-            with self._mutex:
-                if self._thread is None:
+        if self._thread is None or not self._thread.is_alive():
+            with self._mutex, suppress(RuntimeError):  # without a thread, the record waits for the next one
+                if self._thread is None or not self._thread.is_alive():
                     self._thread = threading.Thread(target=self._run, name=f"{OWN_THREADS}-log", daemon=True)
                     self._thread.start()
 
@@ -71,7 +72,7 @@ class Delivery:
         """Accept no more records, and wait up to ``timeout`` seconds for the queued ones. Idempotent."""
         self._closed = True
         thread = self._thread
-        if thread is not None and thread is not threading.current_thread():
+        if thread is not None and thread.is_alive() and thread is not threading.current_thread():
             self._waiting.put(None)
             thread.join(timeout)
 

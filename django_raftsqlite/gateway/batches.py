@@ -17,6 +17,7 @@ from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol
 
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 from ..dbapi import reading
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_statement
@@ -239,11 +240,13 @@ class Sender:
         return self.closed or not full or not self._waiting
 
     def _start(self) -> None:
-        self._thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
-        self._thread.start()
+        thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
+        thread.start()
+        self._thread = thread
         if multiprocessing.parent_process() is not None:
             Finalize(self, self.close, exitpriority=1)  # A multiprocessing child does not run atexit handlers.
 
+    @outlives_shortages
     def _work(self) -> None:
         connection: Connection | None = None
         while batches := self._next():

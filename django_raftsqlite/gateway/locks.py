@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from ..common.clock import boottime, monotonic
+from ..common.shortages import outlives_shortages
 from ..dbapi.errors import borrowed, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ..node.api import Node
@@ -87,8 +88,8 @@ class Held:
         self._release_later = False
         self._checker: threading.Thread | None = None
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {request.name}", daemon=True)
-        node.before_close.append(self.release)
         self._thread.start()
+        node.before_close.append(self.release)
 
     @property
     def renewal(self) -> LockRequest:
@@ -161,7 +162,8 @@ class Held:
             self._node.before_close.remove(self.release)
         if wait and self.lost is None and not _leave(self._node, self._request, RELEASE_TIMEOUT_SECONDS, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
-            threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
+            with contextlib.suppress(RuntimeError):  # Without a thread, the lock is free when its lease ends.
+                threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
 
     def _release_eventually(self) -> None:
         """Retry the release for the length of one lease. The loop pauses, as attempts fail at once in an outage."""
@@ -176,6 +178,7 @@ class Held:
     def _until_due(self) -> float:
         return max(self.renewed + self.lease / RENEWALS - boottime(), 0.0)
 
+    @outlives_shortages
     def _keep(self) -> None:
         pause = self._until_due()
         while not self._over.wait(pause):

@@ -17,6 +17,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 from ..exceptions import Error, HostLost, IntegrityError, Unavailable
 from ..node.api import Backend, NodeConfig
 from ..node.attach.client import AttachedNode
@@ -67,6 +68,8 @@ class Relay:
 
     def send(self, statements: Sequence[Asked]) -> Relayed:
         """Queue an atomic batch in the host process. Raise Unavailable if the queue is full or there is no host."""
+        if self._host is None:
+            self._watching.submit(lambda: None)  # If the thread cannot start, fail before anything is sent.
         self._hand_over([statements])
         batch = Relayed(statements, monotonic(), Future())
         with self._mutex:
@@ -102,6 +105,7 @@ class Relay:
                 self._refused_by = host
         return _receive(self._node.config, batches, wait, timeout=self._timeout)
 
+    @outlives_shortages
     def _watch(self) -> None:
         """Wait for the host to finish the unsettled batches, and resolve their futures, until none is left."""
         while True:

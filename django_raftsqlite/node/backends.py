@@ -16,6 +16,7 @@ import apsw
 
 from ..common import files
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
 from ..sqlite.determinism.connections import Snapshot
@@ -200,11 +201,11 @@ class Backends:
         """
         with self._mutex:
             host, server = self._backend, self._server
-            if not isinstance(host, HostedNode) or host.failed is None or server is None:
+            if not isinstance(host, HostedNode) or not host.reopens or server is None:
                 return
             self._backend = self._server = None
-            server.close()
-            host.close()
+            outlives_shortages(server.close)()
+            outlives_shortages(host.close)()
         self._succeed()
         server.join(JOIN_TIMEOUT_SECONDS)
 
@@ -279,9 +280,16 @@ class Backends:
 
     def _open_readers(self) -> None:
         if self._readers is None:
-            self._readers = self._reader_pool()
-            self._watch = SnapshotWatch(self._readers, self.config.name, self.config.wal_limit, also=self.flush_notes)
-            self._watch.start()
+            readers = self._reader_pool()
+            watch = SnapshotWatch(readers, self.config.name, self.config.wal_limit, also=self._periodically)
+            watch.start()
+            self._readers, self._watch = readers, watch
+
+    def _periodically(self) -> None:
+        host = self._backend
+        if isinstance(host, HostedNode) and host.reopens:  # no thread may have been available when it failed
+            self.reopener.schedule()
+        self.flush_notes()
 
     def _reader_pool(self) -> ReaderPool:
         self._mark = mark = SuspectMarker(self.config.folder)
@@ -301,6 +309,7 @@ class Backends:
         readers = self._readers
         return None if readers is None else readers.oldest_snapshot()
 
+    @outlives_shortages
     def _succeed(self) -> None:
         """Host the node or attach to its new host, after the old host has ended. Keep trying until that works.
 

@@ -6,9 +6,11 @@ import logging
 import queue
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -78,7 +80,7 @@ class Events:
             return
         self._queue.put(event)
         if self._thread is None:
-            with self._mutex:
+            with self._mutex, suppress(RuntimeError):  # without a thread, the event waits for the next one
                 if self._thread is None and not self._closed:
                     thread = threading.Thread(target=self._run, name=f"raftsqlite-events {self._name}", daemon=True)
                     thread.start()
@@ -96,6 +98,7 @@ class Events:
             self._queue.put(None)
             thread.join(timeout)
 
+    @outlives_shortages
     def _run(self) -> None:
         while (event := self._queue.get()) is not None:
             for observer in self._observers:

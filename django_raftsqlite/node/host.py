@@ -7,6 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
@@ -139,7 +140,7 @@ class HostedNode(Calls):
     suspect  the file cannot be trusted      stores and votes; leaves leading to others   neither
              (:class:`FileHealth`)
     failed   the log cannot be written, or   keeps the folder's lock; is reopened after   local reads only
-             has lost data                   a full disk (:mod:`.reopening`)
+             has lost data                   a shortage (:mod:`.reopening`)
     =======  ==============================  ===========================================  ================
 
     A refused write raises :class:`Unavailable`. A stuck node keeps retrying the entry. A suspect node recovers when
@@ -154,7 +155,8 @@ class HostedNode(Calls):
         super().__init__(config)
         self._lock, self._backends = lock, backends
         self.failed: str | None = None
-        self._closing = self._lingers = self._idle = False
+        self.reopens = False
+        self._closing = self._closed = self._lingers = self._idle = False
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self._noted: Members | None = None
         self._woken = self._waited = -inf
@@ -363,7 +365,7 @@ class HostedNode(Calls):
 
     def close(self, *, hand_over: bool = True) -> None:
         """Stop hosting: hand leadership over, close all parts, and release the folder's lock. Idempotent."""
-        if self._closing:
+        if self._closed:
             return
         self._closing = True
         self._attempts.stop()
@@ -384,6 +386,7 @@ class HostedNode(Calls):
         if (self.failed is None or self.view.log_full) and self.suspect is None:
             self._note.keep(self._applier.file_identity)
         self._lock.release()
+        self._closed = True
 
     # The loop thread ----------------------------------------------------------------------------------------
 
@@ -472,7 +475,7 @@ class HostedNode(Calls):
 
     def on_view(self, view: RaftView) -> None:
         if view.role == "failed":
-            self.fail(view.reason or "the Raft log failed", log_full=view.log_full)
+            self.fail(view.reason or "the Raft log failed", log_full=view.log_full, reopens=self._driver.ran_short)
             if self._driver.removed is not None:
                 self._file_health.belongs(self._driver.removed)
         if self.failed is None:
@@ -674,9 +677,9 @@ class HostedNode(Calls):
     def interrupt(self, turn: Turn) -> None:
         self._lane.interrupt(turn)
 
-    def fail(self, reason: str, *, log_full: bool = False) -> None:
+    def fail(self, reason: str, *, log_full: bool = False, reopens: bool = False) -> None:
         if self.failed is None:
-            self.failed = reason
+            self.failed, self.reopens = reason, reopens or log_full
             self.view = replace(self.view, role="failed", reason=reason, log_full=log_full)
             logger.error(
                 "node %s stopped itself: %s",
@@ -686,8 +689,9 @@ class HostedNode(Calls):
             )
             self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
-            if self._backends is not None and log_full:
-                self._backends.reopener.schedule()
+            if self._backends is not None and self.reopens:
+                with suppress(RuntimeError):  # without a thread, the backends try again later
+                    self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:

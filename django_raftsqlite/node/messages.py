@@ -126,8 +126,8 @@ class Host(Protocol):
     def oldest_snapshot(self) -> Snapshot | None:
         """Return the longest-running read transaction among this process's connections, if any."""
 
-    def fail(self, reason: str) -> None:
-        """Stop this hosted node permanently, because its disk has lost data or cannot be written."""
+    def fail(self, reason: str, *, reopens: bool = False) -> None:
+        """Stop this hosted node. With ``reopens``, the cause is a shortage, and the node is opened anew."""
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         """Mark the node's database file as untrustworthy ("suspect"), which stops the node's reads and writes.

@@ -43,7 +43,7 @@ def attach_node(config: NodeConfig) -> AttachedNode | None:
     """Connect to the node's host only to inspect the node. Return None if no process hosts the node.
 
     The connection is not counted among the attached processes, and the caller must close it. Raises OperationalError
-    if this process may not use the node's files.
+    if this process may not use the node's files, or the host has no connection to spare.
     """
     try:
         return AttachedNode(config, wire.connect(config.folder, config.timeout), visitor=True)
@@ -52,6 +52,8 @@ def attach_node(config: NodeConfig) -> AttachedNode | None:
         if closed is None:
             return None
         raise refusal(closed) from error
+    except wire.HostBusy:
+        raise
     except (OSError, HostLost):
         return None
 

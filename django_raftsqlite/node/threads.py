@@ -7,6 +7,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from ..common.shortages import outlives_shortages
+
 if TYPE_CHECKING:
     from ..raft.driver import RaftDriver
 
@@ -171,7 +173,7 @@ class Worker:
                 result = job()
             except Exception as error:
                 result = error
-            self._driver.call(done, result)
+            outlives_shortages(self._driver.call)(done, result)
 
         self._jobs.put(both)
 
@@ -182,6 +184,7 @@ class Worker:
         if self._thread.is_alive():
             self._thread.join(timeout)
 
+    @outlives_shortages
     def _run(self) -> None:
         while (job := self._jobs.get()) is not None:
             if not self.stopping:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from ..common.clock import monotonic
+from ..common.shortages import outlives_shortages
 from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
@@ -35,10 +36,11 @@ class TurnWatcher:
         """Call ``step_aside`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
-            self._watched[transaction] = step_aside
             if self._thread is None and not self._closed:
-                self._thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
-                self._thread.start()
+                thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
+                thread.start()
+                self._thread = thread
+            self._watched[transaction] = step_aside
 
     def forget(self, transaction: str) -> None:
         """Stop watching a transaction, if it is watched."""
@@ -51,6 +53,7 @@ class TurnWatcher:
         if thread is not None:
             thread.join(2 * POLL_SECONDS)
 
+    @outlives_shortages
     def _run(self) -> None:
         while self._is_needed():
             try:

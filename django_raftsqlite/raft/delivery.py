@@ -113,6 +113,9 @@ class Delivery:
             index, term, payload = commits.popleft()
             try:
                 self._listener.on_commit(index, term, payload)
+            except MemoryError:
+                commits.clear()
+                raise
             except Exception as error:
                 logger.exception("Log entry %d could not be queued to be applied", index)
                 commits.clear()

@@ -14,6 +14,7 @@ import msgpack
 
 from ..common import files
 from ..common.protocols import FLAT_SINCE, MOTIONS_SINCE
+from ..common.shortages import is_shortage
 from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
 from .engine.consensus import payload_of
@@ -78,6 +79,8 @@ class RaftDriver:
         self._applied_term = applied_term
         self._facts = Facts(facts or {}, {FACT: lambda: "" if self._log is None else marks(self._log)})
         self._supported = config.protocols[0]
+        self.ran_short = False
+        """Whether the member has failed for lack of memory or open files, so that a new start may succeed."""
         self._thread = LoopThread(f"raftsqlite {name or config.address}", self)
         self._log: RaftLog | None = None
         self._replica: Replica | None = None
@@ -685,11 +688,18 @@ class RaftDriver:
             return
         try:
             step(self._replica)
-        except LogFault as fault:
-            self._fail(str(fault))
         except Exception as error:
-            logger.exception("The consensus module failed")
-            self._fail(f"an internal error: {error!r}")
+            self.on_error(error)
+
+    def on_error(self, error: Exception) -> None:
+        """Enter the failed role, because ``error`` has left the member's state in memory unreliable."""
+        if self._failed is None:
+            self.ran_short = is_shortage(error)
+        if isinstance(error, LogFault):
+            self._fail(str(error))
+        else:
+            self._fail(f"{'a lack of resources' if self.ran_short else 'an internal error'}: {error!r}")
+            logger.error("The consensus module failed", exc_info=error)
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
         kind = message.get("type")
@@ -701,8 +711,8 @@ class RaftDriver:
             return
         try:
             self._replica.receive(peer, message)
-        except LogFault as fault:
-            self._fail(str(fault))
+        except (LogFault, MemoryError) as error:
+            self.on_error(error)
         except ProtocolViolation as violation:
             raise PeerFault(str(violation)) from violation
 
@@ -812,9 +822,11 @@ class RaftDriver:
         delivery = self._delivery
         if delivery.commits:
             self._run_calls()  # Newly queued calls can join the work that waited for these commits.
-            problem = delivery.deliver_entries()
-            if problem is not None:
-                self._fail(problem)
+            try:
+                if (problem := delivery.deliver_entries()) is not None:
+                    self._fail(problem)
+            except MemoryError as error:
+                self.on_error(error)
         # Send after on_commit: an entry proposed there carries the commit index, which saves a separate message.
         self._routinely(self._send_what_is_due)
         if self._transport is not None:
@@ -834,6 +846,9 @@ class RaftDriver:
         self._changed.set()
         try:
             self._listener.on_view(self.view)
+        except MemoryError as error:
+            self._announced_view = None
+            self.on_error(error)
         except Exception:
             logger.exception("The callback for a change of role failed")
 

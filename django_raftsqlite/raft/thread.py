@@ -17,6 +17,7 @@ from typing import Any, Protocol
 
 from ..common.clock import monotonic
 from ..common.priority import PRIORITY
+from ..common.shortages import outlives_shortages
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -34,6 +35,9 @@ class Owner(Protocol):
 
     async def on_stop(self) -> None:
         """Clean up when the thread ends, even if :meth:`on_start` failed."""
+
+    def on_error(self, error: Exception) -> None:
+        """Handle a lack of memory that has left some work on the loop half done."""
 
     def settle(self) -> None:
         """Finish the work that the calls from other threads have caused, after the queued calls have run."""
@@ -94,10 +98,15 @@ class LoopThread:
             raise RuntimeError("a thread starts once")
         self._selector = _Selector()
         self._loop = _Loop(self._selector)
+        self._loop.set_exception_handler(self._on_exception)
         _threads.add(self)
         started: Future[None] = Future()
         self._thread = threading.Thread(target=self._main, args=(self._loop, started), name=self._name, daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError:
+            self._loop.close()
+            raise
         try:
             started.result()
         except BaseException:
@@ -147,6 +156,8 @@ class LoopThread:
             fn, args = self._inbox.popleft()
             try:
                 fn(*args)
+            except MemoryError as error:
+                self._owner.on_error(error)
             except Exception:
                 logger.exception("A call on the loop failed")
         self.calling = False
@@ -185,9 +196,24 @@ class LoopThread:
             return
         started.set_result(None)
         try:
-            loop.run_forever()
+            self._run(loop)
         finally:
             self._finish(loop)
+
+    @outlives_shortages
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            if self._stopper is None or not self._stopper.done():
+                loop.run_forever()
+        except MemoryError as error:  # The loop may have lost a timer.
+            loop.call_soon(self._owner.on_error, error)
+            raise
+
+    def _on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if isinstance(error := context.get("exception"), MemoryError):
+            self._owner.on_error(error)
+        else:
+            loop.default_exception_handler(context)
 
     def _finish(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
@@ -228,6 +254,8 @@ class LoopThread:
                 loop.call_soon_threadsafe(self._drain)
             except RuntimeError:  # The loop has just been closed.
                 return False
+            except MemoryError:  # The call is queued, and runs with the next event.
+                self._awake = False
         return True
 
 

@@ -21,6 +21,7 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 
+from ..common.shortages import outlives_shortages
 from ..configuration import configure
 from ..exceptions import OperationalError
 from ..node.process import ProcessNode
@@ -78,6 +79,7 @@ class Opening:
         """The process ends: open no more nodes."""
         self._cancelled.set()
 
+    @outlives_shortages
     def _run(self) -> None:
         self._cancelled.wait(DELAY_SECONDS)
         with self._mutex:

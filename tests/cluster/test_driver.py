@@ -224,7 +224,7 @@ def test_a_log_that_fails_stops_its_member_only(
         view = broken.view
         assert view.reason == "database or disk is full"
         assert view.leader is None and not view.established and view.connected == frozenset()
-        assert broken.views[-1] == view
+        wait_until(lambda: broken.views[-1] == view, "the failure is announced")
         assert broken.propose(b"never") is None
         assert broken.read_index() is None
         assert not broken.on_loop(lambda driver: driver.send(cluster.members[0].address, {"type": "node.x"}))

@@ -13,6 +13,8 @@ from django.apps import apps
 from django.urls import get_resolver
 from django.utils.autoreload import StatReloader, autoreload_started
 
+from ...common.shortages import outlives_shortages
+
 SETTLE_SECONDS = 0.3
 
 
@@ -57,7 +59,10 @@ class FileWatch(StatReloader):
         # Not Django's: there a receiver may swallow a template, but the children's template caches must go too.
         self._noticed = Path(path)
 
+    @outlives_shortages
     def _run(self) -> None:
+        if next(self._ticker, "ended"):  # an error ends a generator
+            self._ticker = self.tick()
         while not self._over.wait(self.INTERVAL):
             next(self._ticker)
             noticed = self._noticed

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ...common.clock import monotonic
+from ...common.shortages import outlives_shortages
 from ..processes.child import Child, Program, describe_exit
 from ..processes.children import Children
 
@@ -235,6 +236,7 @@ class _Watch:
         with self._lock:
             return dict(self._reports)
 
+    @outlives_shortages
     def _run(self) -> None:
         while not self._over.wait(self._poll):
             for name in self._names:

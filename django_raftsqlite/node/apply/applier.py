@@ -19,6 +19,7 @@ import apsw
 from ...common.clock import monotonic
 from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
+from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage
 from ...raft.storage.motions import Verdict
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotBatchable
@@ -417,6 +418,9 @@ class Applier:
             with self._working:
                 self._reserve.make()
                 self._work()
+        except Exception as error:
+            self._host.fail(f"the thread that applies log entries has ended: {error!r}", reopens=is_shortage(error))
+            raise
         finally:
             PRIORITY.end_work()
 
@@ -658,8 +662,11 @@ class Applier:
             chore()
         except Distrust as error:
             self.guard.distrust(error)
-        except Exception:
-            if self.stuck is None:  # otherwise the error also blocks the stuck entry, which is retried
+        except Exception as error:
+            if is_shortage(error):
+                log_shortage("the maintenance of the WAL", error)
+                time.sleep(PAUSE_SECONDS)
+            elif self.stuck is None:  # otherwise the error also blocks the stuck entry, which is retried
                 self._maintaining = False
                 logger.exception("the WAL is no longer kept below its limit")
 

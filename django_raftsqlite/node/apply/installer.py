@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ...common.shortages import is_shortage
 from ...sqlite.errors import Distrust
 from ...sqlite.replay.machine import StateMachine
 from ..messages import Host
@@ -69,7 +70,8 @@ class Installer:
                 if not resync and (isinstance(error, OSError) or machine.applied_index >= index):
                     guard.halted = True
                     logger.exception("the copy %s cannot be installed", copy)
-                    self._host.fail(f"a copy of another node's database could not be installed: {error}")
+                    reason = f"a copy of another node's database could not be installed: {error}"
+                    self._host.fail(reason, reopens=is_shortage(error))
                     return
         if problem is None:
             self._applier.continue_after_copy(resync=resync)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ...common.clock import monotonic
+from ...common.shortages import outlives_shortages
 from ...sqlite.file.readers import ReaderPool
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -97,6 +98,7 @@ class SnapshotWatch:
                 shown(oldest.reader),
             )
 
+    @outlives_shortages
     def _run(self) -> None:
         while not self._stop.wait(self._every):
             try:

@@ -6,11 +6,13 @@ import contextlib
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
 from ...common.clock import monotonic
+from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
 from ...sqlite.errors import StatementError
@@ -162,14 +164,15 @@ class AttachedNode:
 
     def _watch(self, sock: socket.socket, ended: Callable[[], None]) -> None:
         with sock:
-            wire.readable(sock, None)  # The host sends nothing here, so readable means closed.
+            outlives_shortages(wire.readable)(sock, None)  # The host sends nothing here, so readable means closed.
         if not self._closed:
             self.lost = True
             ended()
 
     def _hello(self, sock: socket.socket) -> int:
         try:
-            wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
+            with contextlib.suppress(wire.Closed):  # A busy host answers and closes without reading.
+                wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
             answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT_SECONDS)
         except (wire.Closed, TimeoutError) as error:
             sock.close()
@@ -223,7 +226,13 @@ class AttachedNode:
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
             ping_timeout = max(deadline - monotonic(), CONNECT_TIMEOUT_SECONDS)
-            other = self._borrow_socket()
+            try:
+                other = self._borrow_socket()
+            except wire.HostBusy as busy:
+                # A refusal shows that the host is alive, but a shortage on this side does not.
+                if is_shortage(busy) and monotonic() > deadline + CONNECT_TIMEOUT_SECONDS:
+                    raise
+                continue
             try:
                 wire.send(other, ["ping"], ping_timeout)
                 wire.receive(other, monotonic() + ping_timeout)
@@ -241,9 +250,15 @@ class AttachedNode:
     def _connect(self) -> socket.socket:
         try:
             sock = wire.connect(self.config.folder, CONNECT_TIMEOUT_SECONDS)
+            self._hello(sock)
+        except wire.HostBusy:
+            time.sleep(PAUSE_SECONDS)  # Callers try again at once.
+            raise
         except OSError as error:
-            raise self._gone(error) from error
-        self._hello(sock)
+            if not is_shortage(error):
+                raise self._gone(error) from error
+            time.sleep(PAUSE_SECONDS)
+            raise wire.HostBusy(f"no further connection to the node's host can be opened: {error}") from error
         return sock
 
     def _borrow_socket(self) -> socket.socket:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import __version__
 from ...common.clock import monotonic
+from ...common.shortages import is_reserved, log_shortage, outlives_shortages
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
@@ -97,20 +98,22 @@ class AttachServer:
         status["host"]["attached"] = sorted(attached)
         return status
 
+    @outlives_shortages
     def _accept(self, listener: socket.socket, stop: socket.socket) -> None:
-        while True:
+        while (sock := wire.accept(listener, stop)) is not None:
+            if is_reserved(sock.fileno()):
+                _refuse(sock, "open files (raise LimitNOFILE or `ulimit -n`)")
+                continue
             try:
-                sock = wire.accept(listener, stop)
-            except OSError:
-                logger.exception("node %s no longer accepts attached processes", self._host.config.address)
-                return
-            if sock is None:
-                return
-            connection = _Connection(self, self._host, sock)
-            thread = threading.Thread(target=self._serve, args=(connection,), name="raftsqlite-attached", daemon=True)
-            with self._mutex:
-                self._connections[connection] = thread
-            thread.start()
+                connection = _Connection(self, self._host, sock)
+                thread = threading.Thread(
+                    target=self._serve, args=(connection,), name="raftsqlite-attached", daemon=True
+                )
+                with self._mutex:
+                    thread.start()
+                    self._connections[connection] = thread
+            except (RuntimeError, MemoryError):
+                _refuse(sock, "threads or memory (raise TasksMax or `ulimit -u`)")
 
     def _serve(self, connection: _Connection) -> None:
         try:
@@ -118,6 +121,14 @@ class AttachServer:
         finally:
             with self._mutex:
                 del self._connections[connection]
+
+
+def _refuse(sock: socket.socket, lacking: str) -> None:
+    """Tell a client to try again later, and close its connection."""
+    text = f"process {os.getpid()}, which hosts the node, has too many waiting requests for its {lacking}"
+    with sock, contextlib.suppress(wire.Closed):
+        wire.send(sock, wire.encode_error(wire.HostBusy(text)))
+    log_shortage("attached processes", text)
 
 
 class _Connection:
@@ -176,8 +187,8 @@ class _Connection:
         except Exception:
             logger.exception("an attached process (%s) was disconnected", self.pid or "before it identified itself")
         finally:
-            self._rollback()
-            self._socket.close()
+            with self._socket:
+                outlives_shortages(self._rollback)()
 
     def shutdown(self) -> None:
         with contextlib.suppress(OSError):

@@ -84,7 +84,7 @@ def listen(folder: Path, mode: int) -> socket.socket:
             listener.bind(where)
             # No process can connect before listen(2), so the initial mode from the umask grants no access.
             Path(where).chmod(mode)
-            listener.listen(128)
+            listener.listen(socket.SOMAXCONN)
         listener.setblocking(False)
         _sockets.add(listener)
     except BaseException:
@@ -153,6 +153,13 @@ def _close_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_close_in_child)
+
+
+class HostBusy(exceptions.HostLost):
+    """No connection to the host is available at the moment.
+
+    Callers try again until their deadline, as after the loss of a host, but the other connections stay in use.
+    """
 
 
 class Closed(Exception):
@@ -282,7 +289,7 @@ def decode_ran(value: Any) -> Result | StatementError:
     return result
 
 
-_NAMED: dict[str, Any] = {"OriginClosed": OriginClosed, "Moved": Moved, "LeaseLost": LeaseLost, "Ended": Ended} | {
+_NAMED: dict[str, Any] = {each.__name__: each for each in (OriginClosed, Moved, LeaseLost, Ended, HostBusy)} | {
     name: getattr(exceptions, name)
     for name in (
         "DataError",

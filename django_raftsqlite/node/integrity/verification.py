@@ -63,13 +63,13 @@ class Verification:
         self._newest = verification
         self.latest = {"id": verification, "index": index, "digest": None, "problem": None}
         try:
+            if not self._started:
+                self._worker.start()
+                self._started = True
             connection = self._machine.pin()
-        except apsw.Error as error:
+        except (apsw.Error, RuntimeError) as error:
             self.latest = {**self.latest, "problem": f"the content could not be read: {error}"}
             return
-        if not self._started:
-            self._started = True
-            self._worker.start()
         self._pinned.add(connection)
         began = monotonic()
 

@@ -156,6 +156,7 @@ class Transport:
         for peer in sorted(identity.others - self._dialers.keys()):
             self._called[peer] = asyncio.Event()
             task = asyncio.get_running_loop().create_task(self._dial(peer), name=f"dial {peer}")
+            task.add_done_callback(lambda done: done.cancelled() or done.result())  # raises its error on the loop
             self._dialers[peer] = task
 
     def renew(self) -> None:
@@ -364,7 +365,7 @@ class Transport:
         session = Session(self, timeout, dial=peer)
         try:
             await self._open_connection(session, peer, timeout)
-        except (OSError, TimeoutError) as error:
+        except (OSError, RuntimeError) as error:  # RuntimeError: there is no thread to look the name up
             if report:
                 self._receiver.on_refused(peer, None)
             return logging.INFO, str(error) or "no answer"
@@ -397,6 +398,7 @@ class Transport:
                     raise
 
     def _keep(self, due: float) -> None:
+        self._keep_later()
         now = asyncio.get_running_loop().time()
         late = now - due > self._interval
         for session in list(self._open.values()):
@@ -412,7 +414,6 @@ class Transport:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
         self.certificates.refresh(now)
-        self._keep_later()
 
     def _keep_later(self) -> None:
         loop = asyncio.get_running_loop()

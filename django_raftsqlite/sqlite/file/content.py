@@ -12,6 +12,7 @@ import apsw
 import msgpack
 
 from ...common.clock import monotonic
+from ...common.shortages import is_shortage
 from ..determinism.connections import Connection, open_reader
 from ..determinism.functions import Registrar
 from ..entry import decode_outcome, new_packer, pack
@@ -106,6 +107,8 @@ class _Hashing:
         except apsw.Error as error:
             if self._ended is not None:
                 raise self._ended from error
+            if is_shortage(error):  # which says nothing about the content
+                raise
             self._unreadable(str(error))
         return Content(index, self._digest.digest(), self._size, self._problem)
 

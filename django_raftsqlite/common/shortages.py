@@ -1,0 +1,77 @@
+"""Recognition of a lack of file descriptors, threads or memory, and the means for a thread to outlive one."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import resource
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import wraps
+from math import inf
+from typing import ParamSpec, TypeVar
+
+import apsw
+
+from .clock import monotonic
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+PAUSE_SECONDS = 0.2
+LOG_INTERVAL_SECONDS = 10.0
+_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
+_TEXTS = ("can't start new thread", "can't allocate")
+"""Python raises a plain RuntimeError if it lacks a thread or a lock, so only the text identifies the cause."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_logged: dict[str, float] = {}
+
+
+def is_shortage(error: BaseException | None) -> bool:
+    """Return whether an error or one of its causes may be a lack of descriptors, threads or memory."""
+    return error is not None and (
+        isinstance(error, MemoryError | apsw.NoMemError | apsw.CantOpenError)
+        or (isinstance(error, OSError) and error.errno in _ERRNOS)
+        or (isinstance(error, RuntimeError) and str(error).startswith(_TEXTS))
+        or is_shortage(error.__cause__)
+    )
+
+
+def is_reserved(descriptor: int) -> bool:
+    """Return whether a descriptor is in the last quarter of this process's limit, which clients must leave free.
+
+    The system always assigns the lowest free number, so nothing needs to be counted.
+    """
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return limit != resource.RLIM_INFINITY and descriptor >= limit - limit // 4
+
+
+def log_shortage(work: str, cause: object) -> None:
+    """Log that a shortage delays ``work``, at most once in LOG_INTERVAL_SECONDS. Never raises."""
+    with suppress(Exception):
+        if monotonic() - _logged.get(work, -inf) >= LOG_INTERVAL_SECONDS:
+            _logged[work] = monotonic()
+            logger.warning("a lack of open files, threads or memory delays %s: %r", work, cause)
+
+
+def outlives_shortages(work: Callable[P, T]) -> Callable[P, T]:
+    """Decorate the work of a background thread, so that after a shortage the work begins again.
+
+    The work must be safe to repeat, and must itself notice when the thread is no longer needed.
+    """
+
+    @wraps(work)
+    def repeated(*arguments: P.args, **keywords: P.kwargs) -> T:
+        while True:
+            try:
+                return work(*arguments, **keywords)
+            except Exception as error:
+                if not isinstance(error, MemoryError) and not is_shortage(error):  # the call itself needs memory
+                    raise
+                log_shortage(work.__qualname__, error)
+            time.sleep(PAUSE_SECONDS)
+
+    return repeated
