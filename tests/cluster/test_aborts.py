@@ -144,7 +144,7 @@ def test_no_statement_of_an_aborted_batch_gets_a_result(tmp_path, poison):
         all_write(nodes)
 
 
-def test_an_untried_write_without_an_end_is_aborted_after_its_budget(tmp_path):
+def test_an_endless_untried_write_is_aborted_after_its_budget(tmp_path):
     with with_table(tmp_path, 3, timeout=1.0, apply_timeout=0.5) as nodes:
         with pytest.raises(WriteAborted, match=r"too slow.*apply_timeout"):
             write(nodes.nodes[0], ENDLESS)
@@ -217,7 +217,7 @@ def test_a_part_that_finds_no_room_fails_its_transaction_and_leaves_no_parts(tmp
         assert [node.status()["parted"] for node in nodes.nodes] == [0] * 3
 
 
-def test_nothing_is_decided_without_a_member_and_its_return_brings_the_decision(tmp_path, poison):
+def test_an_abort_is_decided_only_when_an_absent_member_returns(tmp_path, poison):
     with with_table(tmp_path, 3, poison) as nodes:
         away, leader = nodes.follower(), nodes.leader()
         nodes.nodes[away].close()

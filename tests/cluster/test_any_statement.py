@@ -370,7 +370,7 @@ def attempt(site: Site, script: list[Spoken], author: int, *, atomic: bool) -> t
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-def test_no_statement_stops_the_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_statement_stops_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each one all members write, and are equal; what plain SQLite accepts has the same effect."""
     monkeypatch.setattr(functions, "TIMEOUT_SECONDS", WAIT_SECONDS)
     counted, became, problems = Counted(monkeypatch), Counter[str](), []

@@ -116,7 +116,7 @@ def test_r10_the_leader_does_not_count_itself_while_its_disk_fails(clock: Clock,
     assert b"x" not in [payload for _, _, payload in shell.handed]
 
 
-def test_r10_nothing_held_leaves_after_a_failed_sync(shell: Shell) -> None:
+def test_r10_no_held_message_is_sent_after_a_failed_sync(shell: Shell) -> None:
     """After a failed fsync nobody knows what is on the disk: the member says nothing any more."""
     shell.log.broken = "before the write"
     shell.hand("b", append_entries(1, (1, 0), [ENTRY]))
@@ -197,7 +197,7 @@ def test_r22_the_bare_library_commits_in_the_tick_that_writes(clock: Clock) -> N
     assert member.commit_index == 2
 
 
-def test_r22_a_group_of_one_commits_what_is_on_its_disk(clock: Clock, tmp_path: Path) -> None:
+def test_r22_a_sole_voter_commits_its_synced_entries(clock: Clock, tmp_path: Path) -> None:
     """It elects itself in its first tick, and what it hands over is durable, the first entry included."""
     durable: list[tuple[int, int]] = []
     with Shell(tmp_path, "", on_commit=lambda index, *_: durable.append((index, shell.log.durable_index))) as shell:
@@ -334,7 +334,7 @@ def test_s1_what_a_killed_process_wrote_and_did_not_sync_is_synced_before_it_cou
     successor.close()
 
 
-def test_s1_entries_term_and_vote_survive_and_what_was_not_synced_is_gone_as_one(tmp_path: Path) -> None:
+def test_s1_entries_term_and_vote_survive_and_unsynced_changes_are_lost_together(tmp_path: Path) -> None:
     """A crash leaves the log as of the last sync: not half of a truncation, not a term without its entries."""
     log = RaftLog(tmp_path / "log")
     entries = [(b"\x01", 1, 0), (b"\x00a", 2, 1), (b"\x00b", 3, 1)]

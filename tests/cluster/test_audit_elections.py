@@ -225,7 +225,7 @@ def test_leadership_is_handed_over_without_an_election_timeout(tmp_path: Path) -
         assert not simulation[old].handover.to_whoever_is_ready(), "it leads no more"
 
 
-def test_leadership_is_not_handed_to_who_lacks_entries(clock: Clock, shell: Shell) -> None:
+def test_leadership_is_not_handed_to_a_member_that_lacks_entries(clock: Clock, shell: Shell) -> None:
     """The transfer would end in a failed election."""
     shell.elect(clock)
     shell.receive("b", acknowledge(2))

@@ -53,7 +53,7 @@ def test_r16_a_confirmed_read_covers_all_that_was_committed_before(tmp_path: Pat
         assert len([m for _, _, m in simulation.trace if m["type"] == "probe"]) <= 4
 
 
-def test_r16_answers_to_what_was_asked_before_the_read_prove_nothing(clock: Clock, shell: Shell) -> None:
+def test_r16_replies_to_earlier_probes_confirm_no_read(clock: Clock, shell: Shell) -> None:
     """A reply may have been under way while another leader was elected."""
     shell.elect(clock)
     shell.receive("b", acknowledge(2))

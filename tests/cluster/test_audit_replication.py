@@ -126,7 +126,7 @@ def test_r3_the_bare_library_with_r2_cured_alone_commits_what_it_did_not_compare
     assert member.entries[3][2] == 1, "an entry of the deposed leader"
 
 
-def test_r3_the_commit_index_follows_what_the_leader_compared(shell: Shell) -> None:
+def test_r3_the_commit_index_covers_only_entries_that_match_the_leaders(shell: Shell) -> None:
     """min(leaderCommit, index of last *new* entry) (Raft paper figure 2, AppendEntries rule 5)."""
     hear_that_more_is_committed(shell)
     assert shell.commit_index == 1

@@ -214,7 +214,7 @@ def test_x1_the_bare_library_sends_its_log_to_whoever_connects_to_read(clock: Cl
     assert [m for peer, m in member.sent if peer == "stranger" and m["type"] == "append_entries" and m["entries"]]
 
 
-def test_x1_who_is_not_in_the_configuration_is_sent_nothing_of_the_log(clock: Clock, shell: Shell) -> None:
+def test_x1_a_node_outside_the_configuration_is_sent_no_entries(clock: Clock, shell: Shell) -> None:
     """A learner is in it, by an entry of the log; it gets the log as voters do, and does not vote."""
     shell.elect(clock)
     shell.replica.connected("stranger", member_id("stranger"))

@@ -30,7 +30,7 @@ def test_r1_the_bare_library_commits_what_was_never_compared(clock: Clock) -> No
     assert member.raftCommitIndex == 2
 
 
-def test_r1_nothing_of_a_snapshot_of_the_librarys_gets_in(clock: Clock, shell: Shell) -> None:
+def test_r1_no_snapshot_of_pysyncobj_is_accepted(clock: Clock, shell: Shell) -> None:
     shell.receive("b", append_entries(1, (1, 0), [(b"\x00lost", 2, 1)]))
     for message in (dumping(2, 2), {**dumping(2, 2), "serialized": (b"x", True, True)}):
         with pytest.raises(ProtocolViolation):
@@ -128,7 +128,7 @@ def test_r4_entries_of_another_history_go_with_what_the_snapshot_replaces(clock:
     assert shell.handed[-1] == (5, 2, b"next")
 
 
-def test_r6_what_is_about_to_be_installed_is_on_the_disk_of_the_log_first(clock: Clock, shell: Shell) -> None:
+def test_r6_the_log_durably_records_a_snapshot_before_its_installation(clock: Clock, shell: Shell) -> None:
     assert shell.replica.installation.begin(9, 3, shell.log.members)
     assert not shell.log.dirty
     assert shell.log.get_meta("installing") == b"9 3"

@@ -170,7 +170,7 @@ def garbage(path: Path) -> None:
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 @pytest.mark.parametrize("harm", [remove, move_back_and_forth, remove_wal, vacuum, garbage])
-def test_what_another_program_does_to_the_files_is_found_and_healed(
+def test_foreign_changes_to_the_files_are_detected_and_repaired(
     trio: Cluster, observed: Observed, mode: str, harm: Callable[[Path], None]
 ) -> None:
     victim = trio.follower()

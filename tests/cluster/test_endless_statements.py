@@ -87,7 +87,7 @@ def test_a_pattern_without_an_end_keeps_no_node_from_its_group(
     write(trio.nodes[trio.follower()], "INSERT INTO t VALUES (2)")
 
 
-def test_a_call_that_nothing_interrupts_is_only_its_own_nodes_matter(tmp_path: Path) -> None:
+def test_an_uninterruptible_call_affects_only_its_own_node(tmp_path: Path) -> None:
     """SQLite stops between two steps, not within a function. The others have the write lease meanwhile."""
     called, goes_on = threading.Event(), threading.Event()
     raised: list[Exception] = []

@@ -39,7 +39,7 @@ def move(cluster: Cluster, number: int, to: Path, *, back: bool = False) -> None
         shutil.move(path, there / path.name)
 
 
-def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Cluster, tmp_path: Path) -> None:
+def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data(trio: Cluster, tmp_path: Path) -> None:
     """Members 0 and 1 acknowledge rows while 2 is away; then 1 gets last night's image, and goes on with 2.
 
     Both histories count to the same term, so that Raft's own comparison does not tell them apart.
@@ -84,7 +84,7 @@ def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest(trio: Clust
     assert read(trio.nodes[0], ROWS) == read(trio.nodes[1], ROWS)
 
 
-def test_a_folder_of_another_group_at_the_same_addresses_stays_outside(trio: Cluster, tmp_path: Path) -> None:
+def test_a_folder_of_another_cluster_at_the_same_addresses_is_refused(trio: Cluster, tmp_path: Path) -> None:
     """A staging site has its machines' addresses from the same range, and somebody copies the wrong folder."""
     trio.close()
     for number in range(3):

@@ -124,7 +124,7 @@ def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Cl
     waits().release()
 
 
-def test_who_stood_still_for_longer_than_his_lease_cannot_commit(three: Cluster) -> None:
+def test_a_holder_that_was_paused_beyond_its_lease_cannot_commit(three: Cluster) -> None:
     """Nobody renews his lock meanwhile, and the log lives on."""
     one, other = three.nodes[:2]
     stopped = take(one, "a", lease=LEASE, wait=0)

@@ -16,7 +16,7 @@ FILL = "INSERT INTO t(a) VALUES (zeroblob(17000000))"
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_node_whose_disk_lost_a_write_cuts_nothing_and_goes_on_when_it_has_written_it_again(
+def test_a_node_whose_disk_lost_a_write_keeps_its_log_and_resumes_after_rewriting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     """Until then it says which file and why; the others go on, and alone it refuses writes."""

@@ -335,7 +335,7 @@ def test_who_comes_by_a_snapshot_knows_the_members(tmp_path: Path) -> None:
 # Learners
 
 
-def test_a_learner_has_everything_and_counts_for_nothing(tmp_path: Path) -> None:
+def test_a_learner_gets_all_entries_and_counts_for_no_majority(tmp_path: Path) -> None:
     with Simulation("abc", tmp_path, seed=10) as simulation:
         leader = simulation.elect()
         simulation.join("d:1", learner=True)
@@ -375,7 +375,7 @@ def lost_disk(simulation: Simulation) -> tuple[str, str, str]:
     return leader, lagging, lost
 
 
-def test_a_member_that_lost_its_disk_elects_nobody(tmp_path: Path) -> None:
+def test_a_member_that_lost_its_disk_elects_no_leader(tmp_path: Path) -> None:
     """It has forgotten what it acknowledged: with its vote, one that lacks a committed entry could lead."""
     for seed in range(5):
         with Simulation("abc", tmp_path / str(seed), seed=seed) as simulation:

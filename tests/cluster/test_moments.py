@@ -380,7 +380,7 @@ def test_a_leader_that_has_just_taken_a_copy_archives_what_others_have(tmp_path:
 
 
 @pytest.mark.parametrize("early", [False, True], ids=["archived with its abort", "archived before its abort"])
-def test_a_restore_leaves_out_the_write_that_the_group_aborted(trio, place, tmp_path, monkeypatch, early):
+def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatch, early):
     """Also on a machine that could apply it, and where an older release has archived it too early."""
     back_up(trio, trio.leader(), place)
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'before')")

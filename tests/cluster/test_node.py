@@ -623,7 +623,7 @@ def test_a_request_of_an_origin_that_is_closed_goes_out_anew_only_if_it_was_sent
 
 
 @pytest.mark.parametrize("later", ["UPDATE t SET x = 2", "UPDATE t SET x = (SELECT 2)"], ids=["plain", "tried first"])
-def test_what_was_given_up_is_not_executed_after_a_later_batch(hosted: ProcessNode, later: str) -> None:
+def test_an_abandoned_batch_is_not_executed_after_a_later_one(hosted: ProcessNode, later: str) -> None:
     """It may come to the leader at any time, as a message that was held up does."""
     batches = sender(hosted, 10.0)
     batches.execute([("INSERT INTO t VALUES (1, 0)", ())])

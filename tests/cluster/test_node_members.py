@@ -263,7 +263,7 @@ def test_a_learner_reads_forwards_writes_and_does_not_vote(trio: Cluster) -> Non
         trio.nodes[0].backend().change_members("transfer", trio.peers[joined], learner=False, timeout=5)
 
 
-def test_leadership_goes_where_it_is_sent_also_under_writes(trio: Cluster) -> None:
+def test_leadership_is_transferred_to_the_named_member_under_writes(trio: Cluster) -> None:
     for value in range(4):
         to = trio.follower()
         write(trio, to, value)
@@ -339,7 +339,7 @@ def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Cluster) -> N
         plan_recovery(trio.configs[1], [trio.peers[1]])
 
 
-def test_one_node_that_is_left_begins_a_new_group_with_what_it_has(trio: Cluster) -> None:
+def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: Cluster) -> None:
     """Those of the old group are strangers to it; with empty folders they join, and everybody has the same."""
     for value in range(10):
         write(trio, 0, value)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.audit import Clock, Shell, acknowledge, member_id, reset
 
 
-def test_a_leader_asks_in_each_session_what_is_on_a_disk(clock: Clock, shell: Shell) -> None:
+def test_a_leader_checks_a_members_disk_in_each_session(clock: Clock, shell: Shell) -> None:
     """Else a disk that went back is counted for entries that it lacks, and never gets them."""
     shell.elect(clock)
     for number in range(5):
@@ -21,7 +21,7 @@ def test_a_leader_asks_in_each_session_what_is_on_a_disk(clock: Clock, shell: Sh
     assert sent == [3, 4, 5, 6, 7]
 
 
-def test_nobody_leads_who_lacks_what_another_member_has_committed(clock: Clock, shell: Shell) -> None:
+def test_a_member_that_lacks_committed_entries_never_leads(clock: Clock, shell: Shell) -> None:
     """b has entries up to 9, and this disk and c's went back: together they are a majority, and forgot."""
     question = {"type": "pre_vote", "term": 5, "last_log_index": 8, "last_log_term": 1}
     shell.replica.note_peer_commit("b", 9, 1)

@@ -163,7 +163,7 @@ def test_every_member_tells_how_far_a_copy_is_and_when_it_will_be_there(tmp_path
         eventually(lambda: [told(node) for node in others] == [None, None], "it is done")
 
 
-def test_a_leader_that_needs_who_lacks_what_was_cut_gives_it_a_copy_first(tmp_path: Path) -> None:
+def test_a_leader_first_sends_a_snapshot_to_a_lagging_voter_that_it_needs(tmp_path: Path) -> None:
     """Of three, one is dead and one was away: until the latter has the copy, no entry of the new leader's term can be
     committed, so the copy must not wait for that."""
     with cluster(tmp_path, 3, **SMALL) as nodes:
@@ -323,7 +323,7 @@ def test_new_files_have_the_page_size_of_the_settings_and_are_copied_with_it(tmp
         assert read(node, "PRAGMA page_size") == [(65536,)]
 
 
-def test_what_another_program_wrote_to_the_leaders_file_never_gets_into_a_copy(
+def test_a_foreign_write_to_the_leaders_file_never_enters_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where it did so a moment before, and nobody has noticed: the copy would carry it to a sound member."""

@@ -19,7 +19,7 @@ from .test_transfers import ACCOUNTS, expected_balances
 
 
 @pytest.mark.timeout(1200)
-def test_nothing_is_lost_or_doubled_while_nodes_stand_still_or_do_not_hear_each_other(
+def test_no_write_is_lost_or_doubled_while_nodes_are_paused_or_partitioned(
     new_cluster: NewCluster, partitions: Network | Namespaces, rng: random.Random, soak_seconds: float
 ) -> None:
     """Deposed leaders acknowledge nothing, requests are sent again and applied once, totals never change."""

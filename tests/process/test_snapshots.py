@@ -118,7 +118,7 @@ def test_a_node_that_was_away_catches_up_while_others_write_and_its_readers_noti
 
 
 @pytest.mark.timeout(600)
-def test_a_write_whose_entry_was_jumped_over_ends_as_done_and_is_there_once(
+def test_a_write_whose_entry_a_snapshot_skipped_succeeds_exactly_once(
     new_cluster: NewCluster, network: Network, rng: random.Random
 ) -> None:
     """Its node never applies the entry, but the copy has kept the outcome: of a statement, and of a COMMIT."""

@@ -130,7 +130,7 @@ def visited(cluster: Cluster, target: ClusterNode) -> bool:
 
 
 @pytest.mark.timeout(180)
-def test_a_stranger_is_cut_off_with_one_log_line_and_the_group_writes_on(
+def test_a_stranger_is_disconnected_with_one_log_line_while_writes_continue(
     new_cluster: NewCluster, rng: object
 ) -> None:
     """Nothing is believed, unpickled or allocated for a peer that has not proven itself, and it has a deadline."""

@@ -172,7 +172,7 @@ def test_a_write_for_which_nobody_has_room_fails_for_its_author_and_the_group_go
     check_files(cluster.nodes)
 
 
-def test_a_large_update_that_fills_the_disks_of_the_logs_too_makes_nobody_suspect(
+def test_a_large_update_that_also_fills_the_log_disks_makes_no_member_suspect(
     new_cluster: NewCluster, disks: Disks
 ) -> None:
     cluster = new_cluster()
@@ -193,7 +193,7 @@ def test_a_large_update_that_fills_the_disks_of_the_logs_too_makes_nobody_suspec
     check_files(cluster.nodes)
 
 
-def test_what_ends_the_process_that_applies_it_does_not_do_so_again_and_again(cluster: Cluster) -> None:
+def test_an_entry_that_kills_the_applying_process_causes_no_crash_loop(cluster: Cluster) -> None:
     """After the second time the member waits, and votes, and says so; an operator can have it tried at once."""
     victim, *others = cluster.nodes
     victim.stop()

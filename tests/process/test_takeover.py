@@ -76,9 +76,7 @@ class Succession:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("place", ["alone", "leader", "follower"])
-def test_a_guests_write_succeeds_and_is_there_once_wherever_it_was_when_its_host_died(
-    place: str, new_cluster: NewCluster
-) -> None:
+def test_an_attached_write_is_applied_once_whenever_its_host_dies(place: str, new_cluster: NewCluster) -> None:
     """An autocommit write gets its primary key, a COMMIT its success, from whoever hosts next. The host is of a
     group of one, or leads its group, or follows."""
     cluster = new_cluster(1 if place == "alone" else 3, timeout=TIMEOUT_SECONDS, election_timeout=3)

@@ -81,7 +81,7 @@ PROTECTIONS = (
         "the commit index is bounded by what the message compared",
         "another leader's tail is applied",
         switches.commit_unclamped,
-        directed=(f"{R}::test_r3_the_commit_index_follows_what_the_leader_compared",),
+        directed=(f"{R}::test_r3_the_commit_index_covers_only_entries_that_match_the_leaders",),
     ),
     Protection(
         "terms of answers",
@@ -205,7 +205,7 @@ PROTECTIONS = (
         "answers to older questions prove nothing",
         "a deposed leader confirms a read",
         switches.reads_by_old_answers,
-        directed=(f"{S}::test_r16_answers_to_what_was_asked_before_the_read_prove_nothing",),
+        directed=(f"{S}::test_r16_replies_to_earlier_probes_confirm_no_read",),
     ),
     Protection(
         "whole entries",
@@ -215,7 +215,7 @@ PROTECTIONS = (
         switches.anything_valid,
         directed=(
             f"{R}::test_r17_pieces_of_entries_and_snapshots_are_refused",
-            f"{N}::test_r1_nothing_of_a_snapshot_of_the_librarys_gets_in",
+            f"{N}::test_r1_no_snapshot_of_pysyncobj_is_accepted",
         ),
     ),
     Protection(
@@ -232,7 +232,7 @@ PROTECTIONS = (
         "synced between write and commit",
         "committed before it is on the disk",
         switches.no_sync_before_leading,
-        directed=(f"{D}::test_r22_a_group_of_one_commits_what_is_on_its_disk",),
+        directed=(f"{D}::test_r22_a_sole_voter_commits_its_synced_entries",),
     ),
     Protection(
         "errors while handing over",
@@ -312,9 +312,7 @@ PROTECTIONS = (
         "what a killed process wrote and did not sync is synced before it counts",
         "acknowledged, and lost with the power",
         switches.found_unsynced,
-        directed=(
-            "simulation.test_simulator::test_what_a_killed_process_left_in_the_log_is_synced_before_it_counts",
-        ),
+        directed=("simulation.test_simulator::test_the_log_of_a_killed_process_is_synced_before_it_counts",),
     ),
     Protection(
         "stored vote",
@@ -322,7 +320,7 @@ PROTECTIONS = (
         "the vote is stored with the term",
         "a member votes twice in a term",
         switches.votes_forgotten,
-        directed=(f"{D}::test_s1_entries_term_and_vote_survive_and_what_was_not_synced_is_gone_as_one",),
+        directed=(f"{D}::test_s1_entries_term_and_vote_survive_and_unsynced_changes_are_lost_together",),
     ),
     Protection(
         "sync before the cut",
@@ -362,7 +360,7 @@ PROTECTIONS = (
         "only members in the configuration are sent the log",
         "anyone who connects can read along",
         switches.sent_to_anybody,
-        directed=(f"{T}::test_x1_who_is_not_in_the_configuration_is_sent_nothing_of_the_log",),
+        directed=(f"{T}::test_x1_a_node_outside_the_configuration_is_sent_no_entries",),
     ),
     Protection(
         "digests",
@@ -410,7 +408,7 @@ PROTECTIONS = (
         "what is installed is noted in the log first",
         "after a crash, nobody knows where the file comes from",
         switches.installs_unnoted,
-        directed=(f"{N}::test_r6_what_is_about_to_be_installed_is_on_the_disk_of_the_log_first",),
+        directed=(f"{N}::test_r6_the_log_durably_records_a_snapshot_before_its_installation",),
     ),
     Protection(
         "heartbeats alone",
@@ -450,9 +448,7 @@ PROTECTIONS = (
         "a copy is offered only once it cannot contain another program's write",
         "a foreign write reaches a sound member",
         switches.copies_unconfirmed,
-        directed=(
-            "cluster.test_snapshots::test_what_another_program_wrote_to_the_leaders_file_never_gets_into_a_copy",
-        ),
+        directed=("cluster.test_snapshots::test_a_foreign_write_to_the_leaders_file_never_enters_a_snapshot",),
     ),
     Protection(
         "disks of members",
@@ -461,7 +457,7 @@ PROTECTIONS = (
         "committed data is lost: an empty voter elects a member that lacks it",
         switches.disks_unknown,
         directed=(
-            f"{M}::test_a_member_that_lost_its_disk_elects_nobody",
+            f"{M}::test_a_member_that_lost_its_disk_elects_no_leader",
             f"{M}::test_an_answer_of_a_member_with_another_disk_counts_for_nothing",
         ),
     ),
@@ -487,7 +483,7 @@ PROTECTIONS = (
         "only voters count",
         "committed on a minority of the voters' disks",
         switches.learners_count,
-        directed=(f"{M}::test_a_learner_has_everything_and_counts_for_nothing",),
+        directed=(f"{M}::test_a_learner_gets_all_entries_and_counts_for_no_majority",),
     ),
     Protection(
         "a leader that goes",
@@ -560,7 +556,7 @@ PROTECTIONS = (
         "in each session, a member says anew what is on its disk",
         "a disk that was put back to an image counts for what it lacks",
         switches.disks_trusted,
-        directed=("cluster.test_old_disks::test_a_leader_asks_in_each_session_what_is_on_a_disk",),
+        directed=("cluster.test_old_disks::test_a_leader_checks_a_members_disk_in_each_session",),
     ),
     Protection(
         "majorities that forgot",
@@ -568,7 +564,7 @@ PROTECTIONS = (
         "nobody leads who lacks what another member has committed",
         "two old disks win over the one that has everything",
         switches.lacking_leaders,
-        directed=("cluster.test_old_disks::test_nobody_leads_who_lacks_what_another_member_has_committed",),
+        directed=("cluster.test_old_disks::test_a_member_that_lacks_committed_entries_never_leads",),
     ),
     Protection(
         "one past",
@@ -576,7 +572,7 @@ PROTECTIONS = (
         "logs that part have no session",
         "rows of two histories in one database",
         switches.histories_uncompared,
-        directed=("simulation.test_operators::test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest",),
+        directed=("simulation.test_operators::test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data",),
     ),
     Protection(
         "terms of what was cut",
@@ -585,8 +581,7 @@ PROTECTIONS = (
         "who has a short log takes rows from who has a long one",
         switches.terms_forgotten,
         directed=(
-            "simulation.test_operators::"
-            "test_it_takes_nothing_either_from_whose_log_begins_behind_all_that_the_others_have",
+            "simulation.test_operators::test_an_old_disk_image_erases_nothing_on_a_member_whose_log_starts_later",
         ),
     ),
     Protection(

@@ -27,15 +27,15 @@ def test_whatever_operators_do_acknowledged_rows_are_served_or_a_message_says_wh
     assert steps >= 5 * SEEDS and acknowledged > 5 * SEEDS and served > acknowledged / 2, "they tested nothing"
 
 
-def test_a_disk_that_is_put_back_takes_nothing_from_who_has_the_rest() -> None:
+def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data() -> None:
     part(log_entries=10_000, since=10)
 
 
-def test_it_takes_nothing_either_from_whose_log_begins_behind_all_that_the_others_have() -> None:
+def test_an_old_disk_image_erases_nothing_on_a_member_whose_log_starts_later() -> None:
     part(log_entries=10, since=60)
 
 
-def test_nor_from_a_newcomer_who_met_it_before_either_had_anything_of_the_others() -> None:
+def test_an_old_disk_image_erases_nothing_after_an_early_meeting_with_a_newcomer() -> None:
     """Histories are compared when a session begins, and a newcomer has none yet."""
     part(log_entries=10, since=10, newcomer=True)
 

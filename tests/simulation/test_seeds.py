@@ -28,7 +28,7 @@ def simulate(*arguments: str, module: str = "tests.simulation") -> subprocess.Co
 
 
 @pytest.mark.timeout(1600)
-def test_no_seed_of_the_simulation_violates_anything() -> None:
+def test_no_seed_of_the_simulation_violates_an_invariant() -> None:
     found = simulate("--seeds", str(SEEDS), "--jobs", "2")
     print(found.stdout, found.stderr)
     assert found.returncode == 0

@@ -294,7 +294,7 @@ def test_what_a_task_raises_ends_the_run(world: World) -> None:
         world.run(world.now + 1)
 
 
-def test_what_a_killed_process_left_in_the_log_is_synced_before_it_counts(
+def test_the_log_of_a_killed_process_is_synced_before_it_counts(
     world: World, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was written and not synced: still there after kill -9, and gone with the power.

@@ -41,7 +41,7 @@ def fault_of(replica, *items):
     return caught.value
 
 
-def test_a_write_that_found_no_room_is_not_taken_for_another_programs(make_replica):
+def test_a_write_to_a_full_disk_is_not_mistaken_for_a_foreign_write(make_replica):
     replica = make_replica(TABLE)
     item = replica.next(LARGE)
     with files_limited_to(3_000_000):
