@@ -1,5 +1,6 @@
-"""A test of the wheel in an empty environment: startproject, the ENGINE line, migrate, runserver and an admin login.
+"""A test of the wheel in an empty environment: startproject, the settings, migrate, runserver and an admin login.
 
+The argument is the folder of the packages, or a ``git+`` URL to install instead.
 Any failure raises an exception, so the exit status is 1.
 """
 
@@ -44,9 +45,15 @@ def main(dist: Path) -> None:
     (wheel,) = dist.glob("*.whl")
     (sdist,) = dist.glob("*.tar.gz")
     look_into(wheel, sdist)
+    print(f"{wheel.name} and {sdist.name}: complete")
+    try_out(str(wheel.resolve()))
+
+
+def try_out(requirement: str) -> None:
+    """Install a wheel or a git URL in a temporary folder, and use it."""
     with tempfile.TemporaryDirectory(prefix="raftsqlite-package-") as name:
-        use(wheel.resolve(), Path(name))
-    print(f"{wheel.name} and {sdist.name}: complete; installed, migrated, served and logged in")
+        use(requirement, Path(name))
+    print(f"{requirement}: installed, migrated, served and logged in")
 
 
 def look_into(wheel: Path, sdist: Path) -> None:
@@ -67,7 +74,7 @@ def look_into(wheel: Path, sdist: Path) -> None:
     assert not unwanted, f"in the sdist: {unwanted}"
 
 
-def use(wheel: Path, folder: Path) -> None:
+def use(requirement: str, folder: Path) -> None:
     """Follow the first steps of the README in an empty virtual environment."""
     environment = {
         key: value
@@ -84,13 +91,12 @@ def use(wheel: Path, folder: Path) -> None:
         return done.stdout
 
     run(sys.executable, "-m", "venv", str(folder / "venv"))
-    run(str(programs / "pip"), "install", "--quiet", "--disable-pip-version-check", str(wheel))
+    run(str(programs / "pip"), "install", "--quiet", "--disable-pip-version-check", requirement)
     run(str(programs / "django-admin"), "startproject", "site1")
     site = folder / "site1"
     settings = site / "site1" / "settings.py"
-    text = settings.read_text()
-    assert text.count("django.db.backends.sqlite3") == 1
-    settings.write_text(text.replace("django.db.backends.sqlite3", "django_raftsqlite"))
+    (added,) = re.findall(r"```python\n(DATABASES.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    settings.write_text(settings.read_text() + added)
 
     python = str(programs / "python")
     run(python, "-W", "error", "manage.py", "check", "--database", "default", cwd=site)
@@ -169,4 +175,7 @@ def log_in(address: str) -> None:
 if __name__ == "__main__":
     # A shell's background jobs and all child processes inherit an ignored SIGINT, but SIGINT must stop the server.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    main(Path(sys.argv[1]))
+    if sys.argv[1].startswith("git+"):
+        try_out(sys.argv[1])
+    else:
+        main(Path(sys.argv[1]))

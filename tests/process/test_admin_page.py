@@ -302,6 +302,8 @@ def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable
     IMAGES.mkdir(exist_ok=True)
     for name, visitor in (("admin-desktop", desktop), ("admin-dark", dark), ("admin-phone", phone)):
         visitor.page.screenshot(path=IMAGES / f"{name}.png", full_page=True)
+    top = {"x": 0, "y": 0, "width": 1280, "height": 780}
+    desktop.page.screenshot(path=IMAGES / "admin-top.png", full_page=True, clip=top)
     pids = cluster.ready()
     victim = next(node for node in pids if node != 1)
     os.kill(pids[victim], signal.SIGKILL)

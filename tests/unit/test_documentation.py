@@ -154,7 +154,7 @@ def test_every_guarantee_has_a_test() -> None:
 
 
 LOOK_UP = {"api", "checks", "commands", "errors", "metrics"}
-INTERNALS = {"consensus", "contributing", "design", "testing"}
+INTERNALS = {"consensus", "contributing", "design", "releasing", "testing"}
 
 
 def test_the_user_pages_have_at_most_28000_words() -> None:
