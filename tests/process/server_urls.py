@@ -6,7 +6,7 @@ import json
 import time
 
 from asgiref.sync import sync_to_async
-from django.db import transaction
+from django.db import connection, transaction
 from django.db.models import Sum
 from django.http import HttpRequest, JsonResponse
 from django.urls import include, path
@@ -54,7 +54,30 @@ async def atransfers(request: HttpRequest) -> JsonResponse:
     return JsonResponse(await Account.objects.aaggregate(total=Sum("balance")))
 
 
+def counts(_request: HttpRequest) -> JsonResponse:
+    """Count the events at the level "local", and then three times at the database's own level."""
+    with reads("local"):
+        local = Event.objects.count()
+    return JsonResponse([local, *(Event.objects.count() for _ in range(3))], safe=False)
+
+
+async def acounts(_request: HttpRequest) -> JsonResponse:
+    """Count like :func:`counts`, but with the asynchronous ORM."""
+    async with reads("local"):
+        local = await Event.objects.acount()
+    return JsonResponse([local, *[await Event.objects.acount() for _ in range(3)]], safe=False)
+
+
+def barriers(_request: HttpRequest) -> JsonResponse:
+    """Return how many read barriers this node has passed."""
+    connection.ensure_connection()
+    return JsonResponse(sum(connection.connection.node.figures()["histograms"]["read_barrier"]["counts"]), safe=False)
+
+
 urlpatterns = [
+    path("counts/", counts),
+    path("async/counts/", acounts),
+    path("barriers/", barriers),
     path("hang/", hang),
     path("async/events/", aevents),
     path("async/balances/", abalances),
