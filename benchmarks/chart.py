@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from html import escape
 
-from .deployments import LAYOUTS
-from .site_results import TITLES, Results, rate
+from .deployments import POSTGRESQL
+from .site_results import Results, rate
 
 MIXES = ("browse", "shop", "rush")
 WIDTH, LABELS, NUMBERS, ROW = 560, 170, 50, 20
@@ -13,16 +13,18 @@ OURS, OTHERS = "#1f6feb", "#8c959f"
 
 
 def draw(results: Results) -> str:
-    """Return a group of bars for each mix that was measured, all on one scale."""
-    rates = {mix: {name: rate(rounds) for name, rounds in results[mix].items()} for mix in MIXES if mix in results}
+    """Return a group of bars for the median rates of each case, all on one scale."""
+    rates = {
+        case: {name: rate(rounds) for name, rounds in results[case].items()} for case in results if case.mix in MIXES
+    }
     most = max((each for by_name in rates.values() for each in by_name.values()), default=1.0)
     shapes, y = [], 4
-    for mix, by_name in rates.items():
+    for case, by_name in rates.items():
         y += ROW + 6
-        shapes.append(f'<text x="10" y="{y}" font-weight="bold">Requests per second: {escape(TITLES[mix])}</text>')
+        shapes.append(f'<text x="10" y="{y}" font-weight="bold">Requests per second: {escape(str(case))}</text>')
         for name, found in by_name.items():
             y += ROW
-            ours, length = name.startswith(LAYOUTS), round(found / most * (WIDTH - LABELS - NUMBERS))
+            ours, length = not name.startswith(POSTGRESQL), round(found / most * (WIDTH - LABELS - NUMBERS))
             shapes += [
                 f'<text x="{LABELS - 8}" y="{y}" text-anchor="end">{"Raft: " * ours}{escape(name)}</text>',
                 f'<rect x="{LABELS}" y="{y - 12}" width="{length}" height="15" fill="{OURS if ours else OTHERS}"/>',

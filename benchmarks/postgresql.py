@@ -17,10 +17,11 @@ from pathlib import Path
 from tests.process.cluster import wait_until
 from tests.support.ports import free_ports
 
+from .network import Network
+
 PACKAGE = "postgresql-15"
 USER = "benchmark"
 SETTINGS = {
-    "listen_addresses": "127.0.0.1",
     "unix_socket_directories": "",
     "synchronous_standby_names": "ANY 1 (*)",
     "synchronous_commit": "on",
@@ -35,7 +36,7 @@ class PostgresqlMissing(Exception):
 
 
 class PostgresqlGroup:
-    """A primary and its standbys in a folder of their own.
+    """A primary and its standbys in a folder of their own: on loopback, or each on one host of a ``network``.
 
     Whoever makes one calls :meth:`close`, also when :meth:`start` failed.
 
@@ -43,7 +44,9 @@ class PostgresqlGroup:
     kernel when this process dies without a word.
     """
 
-    def __init__(self, parent: Path, standbys: int = 2) -> None:
+    def __init__(self, parent: Path, standbys: int = 2, network: Network | None = None) -> None:
+        self._network = network
+        self._hosts = network.hosts if network else ["127.0.0.1"] * (1 + standbys)
         self._programs = find_programs()
         self._as_user = other_user() if os.geteuid() == 0 else None
         self._password = secrets.token_hex(16)
@@ -72,14 +75,16 @@ class PostgresqlGroup:
             *(f"--pgdata={primary}", f"--username={USER}", f"--pwfile={password}", "--auth=scram-sha-256"),
             *("--encoding=UTF8", "--locale=C", "--no-instructions"),
         )
-        self._serve(primary, self._ports[0])
+        with (primary / "pg_hba.conf").open("a") as rules:
+            rules.write("host all,replication all samenet scram-sha-256\n")
+        self._serve(primary, 0)
         self._wait_for("select 1", 1)
-        for place, port in enumerate(self._ports[1:], 1):
+        for place in range(1, len(self._ports)):
             standby = self.folder / f"standby{place}"
             self._run("pg_basebackup", f"--pgdata={standby}", "--write-recovery-conf", "--checkpoint=fast")
-            self._serve(standby, port)
+            self._serve(standby, place)
         self._wait_for(_STREAMING, len(self._ports) - 1)
-        self.version = str(self._ask("show server_version"))
+        self.version = self._ask("show server_version")
 
     def close(self) -> None:
         """Stop the servers, the primary first, and remove their files."""
@@ -110,22 +115,22 @@ class PostgresqlGroup:
         if self._as_user is not None:
             os.chown(path, self._as_user.pw_uid, self._as_user.pw_gid)
 
-    def _prefix(self) -> list[str]:
-        words = ["setpriv", "--pdeathsig", "INT"]
+    def _prefix(self, place: int = 0) -> list[str]:
+        words = [*(self._network.on(place) if self._network else ()), "setpriv", "--pdeathsig", "INT"]
         if self._as_user is not None:
             words += [f"--reuid={self._as_user.pw_uid}", f"--regid={self._as_user.pw_gid}", "--clear-groups"]
         return words
 
     def _client(self, port: int) -> dict[str, str]:
         return {
-            "PGHOST": "127.0.0.1",
+            "PGHOST": self._hosts[0],
             "PGPORT": str(port),
             "PGUSER": USER,
             "PGPASSWORD": self._password,
             "PGDATABASE": "postgres",
         }
 
-    def _run(self, program: str, *words: str) -> None:
+    def _run(self, program: str, *words: str) -> str:
         done = subprocess.run(
             [*self._prefix(), self._programs / program, *words],
             env={**os.environ, **self.environment},
@@ -137,14 +142,16 @@ class PostgresqlGroup:
         )
         if done.returncode != 0:
             raise PostgresqlMissing(f"{program}: {done.stderr.strip()}")
+        return done.stdout.strip()
 
-    def _serve(self, data: Path, port: int) -> None:
+    def _serve(self, data: Path, place: int) -> None:
+        address = {"listen_addresses": self._hosts[place], "port": self._ports[place]}
         alone = {"synchronous_standby_names": ""} if len(self._ports) == 1 else {}
-        settings = [f"--{name}={value}" for name, value in {**SETTINGS, **alone, "port": port}.items()]
+        settings = [f"--{name}={value}" for name, value in {**SETTINGS, **alone, **address}.items()]
         with (self.folder / f"{data.name}.log").open("wb") as log:
             self._servers.append(
                 subprocess.Popen(
-                    [*self._prefix(), self._programs / "postgres", "-D", data, *settings],
+                    [*self._prefix(place), self._programs / "postgres", "-D", data, *settings],
                     cwd=self.folder,
                     stdin=subprocess.DEVNULL,
                     stdout=log,
@@ -155,14 +162,13 @@ class PostgresqlGroup:
 
     def _wait_for(self, question: str, answer: object) -> None:
         """Until the primary gives that answer."""
-        import psycopg
 
         def probe() -> bool:
             if any(server.poll() is not None for server in self._servers):
                 logs = "\n".join(path.read_text(errors="replace") for path in sorted(self.folder.glob("*.log")))
                 raise PostgresqlMissing(f"a server has ended:\n{logs}")
-            with contextlib.suppress(psycopg.OperationalError):
-                return self._ask(question) == answer
+            with contextlib.suppress(PostgresqlMissing):
+                return self._ask(question) == str(answer)
             return False
 
         try:
@@ -170,20 +176,8 @@ class PostgresqlGroup:
         except AssertionError as error:
             raise PostgresqlMissing(str(error)) from None
 
-    def _ask(self, question: str) -> object:
-        import psycopg
-
-        client = self._client(self._ports[0])
-        with psycopg.connect(
-            host=client["PGHOST"],
-            port=client["PGPORT"],
-            user=USER,
-            password=self._password,
-            dbname=client["PGDATABASE"],
-            connect_timeout=5,
-        ) as connection:
-            row = connection.execute(question).fetchone()
-            return row[0] if row else None
+    def _ask(self, question: str) -> str:
+        return self._run("psql", "--no-psqlrc", "--no-align", "--tuples-only", f"--command={question}")
 
 
 def other_user() -> pwd.struct_passwd:

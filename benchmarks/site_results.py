@@ -3,26 +3,38 @@
 from __future__ import annotations
 
 import statistics
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from rich.table import Table
 
-from .deployments import LARGE, LAYOUTS, POSTGRESQL, SQLITE3, Round
+from .deployments import LARGE, OPTIONS, POSTGRESQL, Round
 from .results import Verdict
-
-Results = dict[str, dict[str, list[Round]]]
-"""The rounds by mix and contender."""
+from .visitors import MIXES
 
 TITLES = {
-    "browse": "pages only",
-    "shop": "85 % pages, 15 % writes",
-    "rush": "orders only, 12 visitors",
-    "alone": "one visitor",
-    "report": "one visitor beside a heavy page",
-    "waiting": "8 transactions that wait for 200 ms",
-    "waiting-briefly": "8 transactions that wait for 40 ms",
+    "browse": "pages, 1 visitor",
+    "shop": "15 % writes, 6 visitors",
+    "rush": "orders, 12 visitors",
+    "alone": "writes, 1 visitor",
+    "waiting": "8 transactions that wait after a write",
+    "locked": "8 transactions that wait with a locked row",
 }
+
+
+class Case(NamedTuple):
+    """A mix of visitors, and the round trip between the hosts in milliseconds."""
+
+    mix: str
+    round_trip: float
+
+    def __str__(self) -> str:
+        return f"{TITLES[self.mix]}, hosts {self.round_trip:g} ms apart"
+
+
+Results = dict[Case, dict[str, list[Round]]]
+"""The rounds by case and contender."""
 
 
 def rate(rounds: Sequence[Round]) -> float:
@@ -42,63 +54,70 @@ def rate_ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> float:
 
 
 class Target(NamedTuple):
-    """A share of a rival's figure: a rate must reach it, and a latency must stay within it."""
+    """A share of a rival's figure: the least rate or, given a ``view``, the highest p50 of that view."""
 
-    mix: str
-    rival: str
+    case: Case
+    name: str
     share: float
-    figure: str = "rate"
-    view: str = "order"
+    view: str | None = None
+    rival: str = POSTGRESQL
 
-    def check(self, results: Results, name: str) -> Verdict:
-        """Compare a contender with the rival."""
-        ours, theirs = results[self.mix][name], results[self.mix][self.rival]
-        if self.figure == "rate":
+    def check(self, results: Results) -> Verdict:
+        """Compare the contender with the rival. A failed request misses the target."""
+        ours, theirs = results[self.case][self.name], results[self.case][self.rival]
+        if self.view is None:
             what, found = "rate at least", rate_ratio(ours, theirs)
         else:
-            what, share = f"{self.figure} of /{self.view} at most", {"p50": 0.5, "p99": 0.99}[self.figure]
-            found = latency(ours, self.view, share) / latency(theirs, self.view, share)
-        text = f"{TITLES[self.mix]} ({name}): {what} {self.share:g} of {self.rival}"
-        return Verdict(text, found, found >= self.share if self.figure == "rate" else found <= self.share)
+            what = f"p50 of /{self.view} at most"
+            found = latency(ours, self.view, 0.5) / latency(theirs, self.view, 0.5)
+        met = found >= self.share if self.view is None else found <= self.share
+        text = f"{self.case} ({self.name}): {what} {self.share:g} of {self.rival}"
+        return Verdict(text, found, met and not any(each.failures for each in ours))
 
 
 TARGETS = (
-    Target("browse", SQLITE3, 0.97),
-    Target("shop", POSTGRESQL, 1.25),
-    Target("rush", POSTGRESQL, 0.9),
-    Target("alone", POSTGRESQL, 1.05, "p50"),
-    Target("report", POSTGRESQL, 1.5, "p99"),
-    Target("waiting", POSTGRESQL, 1.25, "p50", "checkout"),
-    Target("waiting", POSTGRESQL, 5, "p50", "count"),
-    Target("waiting-briefly", POSTGRESQL, 0.35),
+    *(Target(Case(mix, trip), "leader", 0.7) for mix in ("browse", "shop") for trip in (0.5, 2)),
+    Target(Case("browse", 0.5), "request", 1.05),
+    Target(Case("browse", 2), "request", 1.35),
+    Target(Case("shop", 0.5), "request", 0.9),
+    Target(Case("shop", 2), "request", 1.1),
+    Target(Case("shop", 0.5), "local", 1.25),
+    Target(Case("rush", 0.5), "local", 0.9),
+    Target(Case("alone", 0.5), "local", 1.05, "order"),
+    Target(Case("waiting", 0.5), "concurrent", 1.25, "checkout"),
+    Target(Case("waiting", 0.5), "concurrent", 5, "count"),
+    Target(Case("waiting", 0.5), "read-committed", 1.35, "checkout"),
+    Target(Case("locked", 0.5), "read-committed", 1.35, "locked"),
 )
 WHEN_LARGE = 0.9
 
 
 def judge(results: Results) -> list[Verdict]:
     """Check each target for which both contenders were measured."""
-    pairs = [(target, name) for target in TARGETS for name in LAYOUTS]
-    pairs += [(Target(mix, name, WHEN_LARGE), name + LARGE) for mix in results for name in LAYOUTS]
+    large = [Target(case, name + LARGE, WHEN_LARGE, rival=name) for case in results for name in OPTIONS]
     return [
-        target.check(results, name)
-        for target, name in pairs
-        if {name, target.rival} <= set(results.get(target.mix, ()))
+        target.check(results)
+        for target in (*TARGETS, *large)
+        if {target.name, target.rival} <= set(results.get(target.case, ()))
     ]
 
 
-def table(results: Results, mix: str) -> Table:
+def table(results: Results, case: Case) -> Table:
     """Return one line for each contender."""
-    found = Table(title=TITLES[mix], title_justify="left")
-    views = sorted({view for rounds in results[mix].values() for view in rounds[0].times} - {"report"})
-    found.add_column("")
-    for header in ("per second", *(f"{view} p50, p99" for view in views), "processor µs", "lease"):
+    found = Table("", title=str(case), title_justify="left")
+    views, rival = sorted(set().union(*MIXES[case.mix])), results[case].get(POSTGRESQL)
+    for header in ("per second", "ratio", *(f"{view} p50, p99" for view in views), "processor", "lease", "failed"):
         found.add_column(header, justify="right")
-    for name, rounds in results[mix].items():
-        latencies = (f"{latency(rounds, view, 0.5):.1f}, {latency(rounds, view, 0.99):.1f}" for view in views)
-        here, elsewhere = (
-            statistics.median(each.processor[machine] / each.requests * 1e6 for each in rounds) for machine in (0, 1)
-        )
+    for name, rounds in results[case].items():
         leases = [each.lease * 1000 for each in rounds if each.lease is not None]
-        lease = f"{statistics.median(leases):.2f}" if leases else ""
-        found.add_row(name, f"{rate(rounds):,.0f}", *latencies, f"{here:,.0f} + {elsewhere:,.0f}", lease)
+        failures = sum((each.failures for each in rounds), Counter[str]())
+        found.add_row(
+            name,
+            f"{rate(rounds):,.0f}",
+            f"{rate_ratio(rounds, rival):.2f}" if rival else "",
+            *(f"{latency(rounds, view, 0.5):.1f}, {latency(rounds, view, 0.99):.1f}" for view in views),
+            f"{statistics.median(each.processor / max(each.requests, 1) * 1000 for each in rounds):.1f}",
+            f"{statistics.median(leases):.1f}" if leases else "",
+            "\n".join(f"{count} {failure}" for failure, count in failures.items()) or "none",
+        )
     return found

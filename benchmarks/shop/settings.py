@@ -18,8 +18,6 @@ INSTALLED_APPS = [
     "benchmarks.shop",
 ]
 MIDDLEWARE = [
-    *["django_raftsqlite.middleware.SessionConsistencyMiddleware"]
-    * DATABASES["default"].get("ATOMIC_REQUESTS", False),
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
 ]

@@ -13,10 +13,9 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.template import engines
 from django.urls import path
 
-from django_raftsqlite import concurrent
-
 from .models import Line, Order, Product
 
+PAYMENT_SECONDS = 0.2
 TABLE = engines["django"].from_string(
     "<h1>{{ user.username }}, {{ orders }} orders</h1>"
     "{% for p in products %}<li>{{ p.name|title }} {{ p.price }} {{ p.stock }}</li>{% endfor %}"
@@ -30,51 +29,39 @@ def page(request: HttpRequest) -> HttpResponse:
     return HttpResponse(TABLE.render({"user": request.user, "products": products, "orders": orders}))
 
 
-def order(request: HttpRequest) -> HttpResponse:
+def order(request: HttpRequest, seconds: float = 0.0) -> HttpResponse:
     """Run a transaction of a locked read and three writes."""
     customer = request.user.pk
     with transaction.atomic():
         product = Product.objects.select_for_update().get(pk=random.randint(1, settings.PRODUCTS))
+        if seconds:
+            time.sleep(seconds)
         product.stock -= 1
         product.save(update_fields=["stock"])
         Line.objects.create(order=Order.objects.create(customer_id=customer), product=product, price=product.price)
     return HttpResponse("ok")
 
 
-def checkout(request: HttpRequest, seconds: float = 0.2) -> HttpResponse:
+def checkout(request: HttpRequest) -> HttpResponse:
     """Run a transaction that waits for a payment service after its first write."""
     customer, product = request.user.pk, random.randint(1, settings.PRODUCTS)
-    with concurrent():
+    with transaction.atomic():
         placed = Order.objects.create(customer_id=customer)
-        time.sleep(seconds)
+        time.sleep(PAYMENT_SECONDS)
         Product.objects.filter(pk=product).update(stock=F("stock") - 1)
         Line.objects.create(order=placed, product_id=product, price="9.95")
     return HttpResponse("ok")
 
 
-def quick_checkout(request: HttpRequest) -> HttpResponse:
-    """Run the same transaction with a faster service."""
-    return checkout(request, 0.04)
-
-
-def edit(request: HttpRequest) -> HttpResponse:
-    """Read one of 20 popular products, change and save it, and remember it in the session."""
-    product = Product.objects.get(pk=random.randint(1, 20))
-    product.views += 1
-    product.save()
-    request.session["product"] = product.pk
-    return HttpResponse("ok")
+def locked(request: HttpRequest) -> HttpResponse:
+    """Run a transaction that waits for a payment service while it has locked one product."""
+    return order(request, PAYMENT_SECONDS)
 
 
 def count(_request: HttpRequest) -> HttpResponse:
     """Run one UPDATE in autocommit."""
     Product.objects.filter(pk=random.randint(1, settings.PRODUCTS)).update(views=F("views") + 1)
     return HttpResponse("ok")
-
-
-def report(_request: HttpRequest) -> HttpResponse:
-    """Render a heavy page of 2,000 rows."""
-    return HttpResponse(str(len(TABLE.render({"products": list(Product.objects.all()[:2000])}))))
 
 
 def enter(request: HttpRequest, name: str) -> HttpResponse:
@@ -96,6 +83,6 @@ def handler500(_request: HttpRequest) -> HttpResponse:
 
 
 urlpatterns = [
-    *(path(view.__name__, view) for view in (page, order, checkout, quick_checkout, edit, count, report, lease)),
+    *(path(view.__name__, view) for view in (page, order, checkout, locked, count, lease)),
     path("enter/<name>", enter),
 ]

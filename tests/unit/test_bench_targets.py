@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 pytest.importorskip("rich")
@@ -9,7 +11,7 @@ pytest.importorskip("rich")
 from benchmarks.contenders import Contender, Sample
 from benchmarks.deployments import Round
 from benchmarks.results import Results, against_postgresql, against_sqlite3, p50, ratio
-from benchmarks.site_results import judge
+from benchmarks.site_results import Case, judge
 
 OURS = [
     Contender("three: at the leader", [], ours=True, replicated=True, rival="PostgreSQL"),
@@ -75,21 +77,24 @@ def test_fast_reads_do_not_count_unless_the_writer_keeps_its_pace(writes: float,
     assert [met for *_, met in against_sqlite3(found, OURS[:1], ["busy-get"])] == [met]
 
 
-def orders(count: int, milliseconds: float) -> list[Round]:
-    return [Round(1.0, {"order": [milliseconds / 1000] * count}, (1.0, 1.0), None)] * 3
+def orders(count: int, milliseconds: float, *failures: str) -> list[Round]:
+    return [Round(1.0, {"order": [milliseconds / 1000] * count}, Counter(failures), 1.0, None)] * 3
 
 
-def test_the_shops_rates_must_reach_their_targets_and_its_latencies_must_stay_within_theirs() -> None:
-    by_name = {"PostgreSQL": orders(100, 10), "serve, leader": orders(95, 11), "worker, leader": orders(85, 9)}
-    verdicts = judge({"rush": by_name, "alone": by_name})
-    assert [(round(verdict.found, 2), verdict.met) for verdict in verdicts] == [
-        (0.85, False),
-        (0.95, True),
-        (0.9, True),
-        (1.1, False),
-    ]
+@pytest.mark.parametrize(
+    ("ours", "expected"),
+    [
+        (orders(95, 11), [(0.95, True), (1.1, False)]),
+        (orders(85, 9), [(0.85, False), (0.9, True)]),
+        (orders(95, 9, "/order: TransactionConflict"), [(0.95, False), (0.9, False)]),
+    ],
+)
+def test_the_shops_rates_and_latencies_must_meet_their_targets_without_a_failed_request(ours, expected) -> None:
+    by_name = {"PostgreSQL": orders(100, 10), "local": ours}
+    verdicts = judge({Case("rush", 0.5): by_name, Case("alone", 0.5): by_name})
+    assert [(round(verdict.found, 2), verdict.met) for verdict in verdicts] == expected
 
 
 def test_the_large_shop_is_judged_against_the_small_one() -> None:
-    (verdict,) = judge({"rush": {"serve, leader": orders(100, 10), "serve, leader, large": orders(89, 10)}})
+    (verdict,) = judge({Case("rush", 2): {"local": orders(100, 10), "local, large": orders(89, 10)}})
     assert not verdict.met
