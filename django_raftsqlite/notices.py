@@ -285,8 +285,8 @@ class Notifier:
             try:
                 newest = _newest(self._using)
                 if newest != seen:
-                    seen = newest
                     self._wake()
+                    seen = newest
                 time.sleep(PAUSE)
                 index = gateway(self._using).wait_for_entry(index, timeout=PATIENCE)
             except Exception as error:  # without this thread, listeners would never wake up

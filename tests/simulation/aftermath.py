@@ -61,6 +61,8 @@ class Aftermath:
             self._damage()
         if simulation.scenario.damaged or simulation.checks.healed or simulation.scenario.upgrade:
             self._verify()
+        if simulation.scenario.idle_snapshots:
+            self.return_after_snapshots()
         found: list[Any] = []
         for machine in simulation.there:
 
@@ -84,6 +86,31 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+
+    def return_after_snapshots(self) -> None:
+        """Let a follower miss some writes and `raft snapshot` on all others. It must catch up without a new write."""
+        simulation = self._simulation
+        self._await_settled()
+        leader = simulation.leader()
+        if len(leader.replica.members.voters) < 3:
+            return  # The others could not write.
+        away = next(machine for machine in simulation.there if machine is not leader)
+        away.kill()
+
+        def write(connection: Connection) -> None:
+            for _ in range(4):
+                connection.execute("DELETE FROM spare WHERE 0")
+
+        simulation.task(leader, write, "the others write", HEALED)
+        simulation.world.run(simulation.world.now + 2.0)  # until their reports show that all is applied
+        for machine in simulation.there:
+            if machine is not away:
+                simulation.task(
+                    machine, lambda _, host=machine.host: host.snapshot(timeout=HEALED), "snapshot", HEALED
+                )
+        simulation.world.run(simulation.world.now + 1.0)
+        away.boot()
+        self._await_settled()
 
     def _await_settled(self) -> None:
         """Wait until all members have applied the same.

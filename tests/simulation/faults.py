@@ -222,7 +222,8 @@ class Faults:
         """Limit one disk, or all disks, to at most 3 MB of free space, which ordinary writes then use up."""
         for each in [machine] if fault.other else self._simulation.machines:
             each.excused = each.disk.was_crowded = True
-            each.disk.capacity = each.disk.used() + int(fault.amount * 3_000_000)
+            divisor = 2 ** ((each.number - machine.number) % 3) if self._simulation.scenario.unequal_disks else 1
+            each.disk.capacity = each.disk.used() + int(fault.amount * 3_000_000 / divisor)
 
     def _mend(self, machine: Machine) -> None:
         """Repair the disk, and restart the node if the node has stopped."""

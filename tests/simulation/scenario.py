@@ -39,6 +39,8 @@ class Scenario:
     - ``small_cache``: applying an entry writes to the WAL before COMMIT, as in a large transaction.
     - ``holds_cache``: the database holds a cache, so entries are applied without delay and writers wait for receipts.
     - ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
+    - ``unequal_disks``: crowded disks differ in their free space.
+    - ``idle_snapshots``: in the end, a member returns to an idle cluster whose logs were truncated meanwhile.
     """
 
     seed: int
@@ -74,6 +76,8 @@ class Scenario:
     small_cache: bool = False
     holds_cache: bool = False
     bulky: bool = False
+    unequal_disks: bool = False
+    idle_snapshots: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """Return a copy of the scenario without the faults at the given positions."""
@@ -239,6 +243,8 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         restores=restores,
         archive=archive,
         bulky=bulky,
+        unequal_disks=bulky and disks.random() < 0.5,
+        idle_snapshots=random.Random(f"snapshots {seed}").random() < 0.15,
         fixed_lease_timeout=random.Random(f"lease {seed}").random() < 0.3,
         locks=random.Random(f"locks {seed}").random() < 0.15,
         holds_cache=random.Random(f"cache {seed}").random() < 0.15,

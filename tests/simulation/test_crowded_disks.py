@@ -13,7 +13,7 @@ from .scripted import Scripted, scripted
 
 
 def fill(cluster: Scripted, machine: Machine) -> Exception:
-    """Leave 3 MB on every disk, insert rows until one fails, and return its error."""
+    """Leave up to 3 MB on every disk, insert rows until one fails, and return its error."""
 
     def insert(connection) -> None:
         for _ in range(1000):
@@ -42,3 +42,11 @@ def test_without_the_refusal_the_same_inserts_meet_full_disks(monkeypatch: pytes
     with scripted(bulky=True) as cluster:
         fill(cluster, cluster.first)
         assert any(each.disk.failures for each in cluster.machines)
+
+
+def test_of_unequal_disks_only_a_minority_fills_and_rows_can_still_be_deleted() -> None:
+    with scripted(bulky=True, unequal_disks=True) as cluster:
+        largest = cluster.machines[0]
+        assert "too few voters have room" in str(fill(cluster, largest))
+        assert [bool(each.disk.failures) for each in cluster.machines] == [False, False, True]
+        assert cluster.do(largest, lambda c: c.execute("DELETE FROM bulk WHERE id <= 3").rowcount).result == 3

@@ -36,6 +36,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
+from tests.support.shortages import fails_once
 
 
 def use(folder: Path, alias: str = "cache") -> ProcessNode:
@@ -837,3 +838,11 @@ def test_threads_that_begin_together_share_what_was_sent(node: ProcessNode, monk
     monkeypatch.setattr(registry._caches, "opened", {})
     monkeypatch.setattr(registry._caches, "_mutex", behind_another_thread())
     assert registry.process_cache("cache") is first
+
+
+def test_pending_deletions_are_retried_after_a_lack_of_memory(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set("a", "old")
+    (key,), local = rows(node, cache), registry.process_cache("cache")
+    with fails_once(local, "_delete_dropped", MemoryError(), thread="raftsqlite-cache"):
+        local._adopt([(cache.key_prefix, key)])
+    eventually(lambda: not rows(node, cache), "the key is deleted")

@@ -1,0 +1,85 @@
+"""The threads of the services go on after a lack of threads or memory."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import closing
+from logging.handlers import BufferingHandler
+from unittest import mock
+
+import pytest
+
+from django_raftsqlite import notices
+from django_raftsqlite.channels import GroupLayer
+from django_raftsqlite.channels.inbox import Inbox
+from django_raftsqlite.common.clock import monotonic
+from django_raftsqlite.common.logs import Delivery
+from django_raftsqlite.gateway import gateway
+from django_raftsqlite.gateway.relay import Relay
+from django_raftsqlite.status import node_of
+from django_raftsqlite.web import serving
+from tests.support.deadlines import scaled
+from tests.support.nodes import eventually
+from tests.support.shortages import fails_once, without_threads
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("database")]
+
+WRITE = [("DELETE FROM ledger_account", ())]
+
+
+def test_listeners_are_woken_again():
+    notifier = notices.Notifier("default")
+    with without_threads(), pytest.raises(RuntimeError):
+        notifier.wait(0, monotonic())
+    with fails_once(notifier, "_wake", MemoryError()):
+        assert notifier.wait(0, monotonic() + scaled(10))
+
+
+def test_batches_are_sent_again():
+    queue = gateway("default").batches
+    with fails_once(queue, "_next", MemoryError()):
+        queue.execute(WRITE)
+    assert queue.execute(WRITE)[0].rowcount == 0
+
+
+def test_relayed_batches_are_settled_again():
+    relay = Relay(node_of("default"))
+    with without_threads(), pytest.raises(RuntimeError):
+        relay.send(WRITE)
+    with fails_once(relay, "_call", MemoryError(), thread="raftsqlite-relay-watch"):
+        relay.send(WRITE).settled.result(scaled(10))
+    assert relay.unsettled() == []
+
+
+def test_channel_messages_are_delivered_again():
+    async def exchange():
+        here, there = GroupLayer(), GroupLayer()
+        with fails_once(Inbox, "_sweep", MemoryError()):
+            channel = await there.new_channel()
+            await there.group_add("room", channel)
+            receiving = asyncio.create_task(there.receive(channel))
+            await asyncio.sleep(0)
+        await here.group_send("room", {"n": 1})
+        return await receiving
+
+    assert asyncio.run(asyncio.wait_for(exchange(), scaled(20))) == {"n": 1}
+    gateway("default").batches.execute([("DROP TABLE raftsqlite_channels", ())])
+
+
+def test_a_web_server_tries_again_to_open_its_node(monkeypatch):
+    node = mock.Mock(**{"backend.side_effect": [MemoryError, None]})
+    monkeypatch.setattr(serving, "DELAY_SECONDS", 0.0)
+    monkeypatch.setattr(serving, "awaited_nodes", lambda: [node])
+    serving.Opening().begin()
+    eventually(lambda: node.backend.call_count == 2, "the node is opened")
+
+
+def test_a_log_record_without_a_thread_is_delivered_with_the_next_one():
+    delivery, record = Delivery(), logging.makeLogRecord({})
+    with closing(BufferingHandler(10)) as handler:
+        with without_threads():
+            delivery.put(handler, record)
+        delivery.put(handler, record)
+        delivery.close(scaled(10))
+        assert handler.buffer == [record, record]
