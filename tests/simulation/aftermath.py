@@ -111,6 +111,8 @@ class Aftermath:
         simulation.world.run(simulation.world.now + 1.0)
         away.boot()
         self._await_settled()
+        if simulation.network.listening[away.address].renewed:
+            raise Violation(f"{away.address} hung up on its peers, as if they had lost entries")
 
     def _await_settled(self) -> None:
         """Wait until all members have applied the same.

@@ -312,7 +312,7 @@ class Transport:
         self.silence = max(1.0, 6 * config.election_timeout)
         self.sessions: dict[str, Session] = {}
         self.begun: dict[Session, None] = {}  # Sessions that are open or about to open.
-        self.closed = False
+        self.closed = self.renewed = False
         self.receiver = receiver
         self.loop: Any = process.loop
         self.identity = identity
@@ -346,6 +346,7 @@ class Transport:
             self.network.dial(self, peer)
 
     def renew(self) -> None:
+        self.renewed = True
         for session in list(self.begun):
             session.close(self.address)
 

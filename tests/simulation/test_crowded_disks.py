@@ -44,9 +44,12 @@ def test_without_the_refusal_the_same_inserts_meet_full_disks(monkeypatch: pytes
         assert any(each.disk.failures for each in cluster.machines)
 
 
-def test_of_unequal_disks_only_a_minority_fills_and_rows_can_still_be_deleted() -> None:
+@pytest.mark.parametrize("down", [False, True])
+def test_of_unequal_disks_only_a_minority_fills_and_rows_can_still_be_deleted(down: bool) -> None:
     with scripted(bulky=True, unequal_disks=True) as cluster:
-        largest = cluster.machines[0]
+        largest, _, smallest = cluster.machines
+        if down:
+            smallest.kill()
         assert "too few voters have room" in str(fill(cluster, largest))
-        assert [bool(each.disk.failures) for each in cluster.machines] == [False, False, True]
+        assert [bool(each.disk.failures) for each in cluster.machines] == [False, False, not down]
         assert cluster.do(largest, lambda c: c.execute("DELETE FROM bulk WHERE id <= 3").rowcount).result == 3
