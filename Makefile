@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-modes bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -100,11 +100,8 @@ package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is in
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m tests.package dist
 
-bench: $(INSTALLED)  ## A shop under gunicorn on sqlite3, PostgreSQL with two standbys, and three nodes. CHART=docs/images/shop.svg draws it.
-	$(BIN)/python -m benchmarks.site $(if $(CHART),--chart $(CHART))
-
-bench-modes: $(INSTALLED)  ## How many requests conflict in each transaction mode, under ATOMIC_REQUESTS on three nodes that all serve.
-	$(BIN)/python -m benchmarks.modes
+bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it.
+	$(BIN)/python -m benchmarks.site $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
 
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm
