@@ -244,6 +244,12 @@ class RaftDriver:
                 self._fail(str(fault))
         self._want_settle()
 
+    def index_confirmed_by(self, peer: str, term: int) -> int | None:
+        """Return a read index at once, if ``peer`` and this leader are a majority in ``term``, and otherwise None."""
+        if self._replica is None or self._failed is not None or self._stopping:
+            return None
+        return self._replica.index_confirmed_by(peer, term)
+
     def send(self, peer: str, message: dict[str, Any]) -> bool:
         """Send an application message, whose ``type`` starts with "node.". Return False if the peer has no session.
 

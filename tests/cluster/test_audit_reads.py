@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from django_raftsqlite.raft.member.reads import ReadIndex
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
@@ -132,6 +134,59 @@ def test_r16_a_lost_probe_is_asked_again(clock: Clock, shell: Shell) -> None:
     assert {peer for peer, m in shell.sent if m["type"] == "probe"} == {"b", "c"}
     shell.receive("c", {"type": "probe_reply"})
     assert answers == [2]
+
+
+def test_r16_one_of_three_voters_confirms_its_own_read_only_in_the_leaders_term(clock: Clock, shell: Shell) -> None:
+    shell.elect(clock)
+    assert shell.replica.index_confirmed_by("b", shell.term) is None, "no entry of the term is committed"
+    shell.receive("c", acknowledge(2))
+    assert shell.replica.index_confirmed_by("b", shell.term) == 2
+    assert shell.replica.index_confirmed_by("b", shell.term + 1) is None
+    assert shell.replica.index_confirmed_by("a", shell.term) is None, "the leader counts only once"
+
+
+@pytest.mark.parametrize("peers", ["bcd", "bcde"])
+def test_r16_one_of_more_voters_does_not_confirm_its_own_read(clock: Clock, tmp_path: Path, peers: str) -> None:
+    with Shell(tmp_path, peers) as shell:
+        shell.elect(clock)
+        for peer in peers:
+            shell.receive(peer, acknowledge(2))
+        assert shell.replica.view.established
+        assert shell.replica.index_confirmed_by("b", shell.term) is None
+
+
+def test_r16_a_voter_that_lost_its_disk_does_not_confirm_its_own_read(tmp_path: Path) -> None:
+    """It may have voted for another leader, and forgotten that term."""
+    with Simulation("abc", tmp_path, seed=1) as simulation:
+        leader = simulation[simulation.elect()]
+        simulation.run(2)
+        peer = min(leader.view.connected)
+        assert leader.index_confirmed_by(peer, leader.term) == leader.commit_index
+        leader.connected(peer, member_id("z"))
+        assert leader.index_confirmed_by(peer, leader.term) is None
+
+
+def test_a_leader_probes_only_the_last_quorum_until_that_is_silent_or_gone(clock: Clock, shell: Shell) -> None:
+    shell.elect(clock)
+    for peer in "bc":
+        shell.receive(peer, acknowledge(2))
+    answers: list[int | None] = []
+
+    def probed(answering: str, after: float = 0.0) -> list[str]:
+        del shell.sent[:]
+        shell.replica.read_index(answers.append)
+        clock.now += after
+        shell.tick()
+        shell.receive(answering, {"type": "probe_reply"})
+        return [peer for peer, message in shell.sent if message["type"] == "probe"]
+
+    assert probed("c") == ["b", "c"]
+    assert probed("c") == ["c"]
+    assert probed("b", after=shell.config.heartbeat * 1.1) == ["c", "b", "c"]
+    assert probed("b") == ["b", "c"], "once in each heartbeat interval"
+    shell.replica.disconnected("b")
+    assert probed("c") == ["c"]
+    assert answers == [2] * 5
 
 
 def test_r16_closing_tells_the_waiting_reads(clock: Clock, shell: Shell) -> None:

@@ -345,6 +345,7 @@ def test_a_learner_gets_all_entries_and_counts_for_no_majority(tmp_path: Path) -
         simulation.run(1)
         assert simulation.members["d:1"].state == simulation.members[leader].state
         assert simulation.voters() == set("abc")
+        assert simulation[leader].index_confirmed_by("d:1", simulation[leader].term) is None
         for address in set("abc") - {leader}:
             simulation.crash(address)
         before = simulation[leader].commit_index

@@ -395,13 +395,15 @@ class Leader:
 
     def on_barrier(self, peer: str, message: Message) -> None:
         """Answer a read barrier with the commit index once a quorum confirms this leader, or with None."""
-        number = message["number"]
+        number, term = message["number"], message.get("raft_term")
 
         def answer(index: int | None) -> None:
             self._raft.awaited_by(peer)
             self._leader_client.answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
 
-        if self.view.role == "leader":
-            self._raft.read_index(answer)
-        else:
+        if self.view.role != "leader":
             answer(None)
+        elif term is not None and (index := self._raft.index_confirmed_by(peer, term)) is not None:
+            answer(index)
+        else:
+            self._raft.read_index(answer)

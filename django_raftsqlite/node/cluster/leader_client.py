@@ -140,7 +140,9 @@ class LeaderClient:
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
-        self._barrier_number = self._barrier_session = 0
+        # The leader may still answer a barrier of this node's previous host, so the numbers must not start again.
+        self._barrier_number = int(monotonic() * 1_000_000)
+        self._barrier_session = 0
         self._resent = 0.0
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
@@ -417,7 +419,9 @@ class LeaderClient:
 
     def _request_barrier(self) -> None:
         self._barrier_sent, self._barrier_session = monotonic(), self._session
-        if not self._to_leader({"type": "node.barrier", "number": self._barrier_number}):
+        # Send Raft's own term: the view's may be older than a vote of this member. Older leaders ignore the field.
+        message = {"type": "node.barrier", "number": self._barrier_number, "raft_term": self._host.term}
+        if not self._to_leader(message):
             self._complete_barriers(None)
 
     def _complete_barriers(self, index: int | None) -> None:

@@ -22,7 +22,7 @@ The argument is the log index that must be applied before reading, or None if le
 class ReadIndex:
     """The linearizable reads that wait until a quorum has confirmed that this member still leads.
 
-    A round records the commit index and probes all peers. The round is confirmed when a quorum, including this
+    A round records the commit index and probes the peers. The round is confirmed when a quorum, including this
     member, has answered a request sent after the round began, and none of that quorum is in a higher term. Then no
     later leader can have committed an entry before the round began. A read that arrives during a round waits for the
     next round, because the current one may have begun before a commit that the read must see.
@@ -52,6 +52,11 @@ class ReadIndex:
     def waiting(self) -> bool:
         """Whether any reads are waiting for a round to begin."""
         return bool(self._waiting)
+
+    def last_quorum(self, connected: Set[str]) -> Set[str]:
+        """Return the peers that confirmed the last round if they are still a quorum, and otherwise ``connected``."""
+        peers = self._echoed & connected
+        return peers if self._quorum(peers) else connected
 
     def add(self, done: Done) -> None:
         """Queue a read for the next round."""
@@ -97,7 +102,8 @@ class ReadRounds:
     """Sends the probes with which a leader confirms reads. :class:`ReadIndex` evaluates the replies.
 
     A reply to any request sent since a round began counts for that round, so acknowledgements of entries confirm
-    reads, too.
+    reads, too. To save messages, most rounds probe only the quorum that confirmed the last round. One round in each
+    heartbeat interval probes all peers, to find the quickest ones.
     """
 
     def __init__(self, reads: ReadIndex, raft: Consensus, peers: Peers, outbox: Outbox, *, heartbeat: float) -> None:
@@ -106,7 +112,7 @@ class ReadRounds:
         self._peers = peers
         self._outbox = outbox
         self._heartbeat = heartbeat
-        self._sent_at = 0.0
+        self._sent_at = self._all_probed_at = 0.0
 
     def add(self, done: Done) -> None:
         """Queue a read on the leader, and begin a round if possible."""
@@ -117,7 +123,12 @@ class ReadRounds:
         """Begin a round if reads are waiting and an entry of the leader's own term is committed."""
         while self._reads.waiting and not self._reads.in_flight and self._raft.established:
             first_seq = self._outbox.seq + 1
-            self._send_round(sorted(self._peers.recognised))
+            peers: Set[str] = self._peers.recognised
+            if clock.now() - self._all_probed_at < self._heartbeat:
+                peers = self._reads.last_quorum(peers)
+            else:
+                self._all_probed_at = clock.now()
+            self._send_round(sorted(peers))
             self._reads.begin(first_seq, self._raft.commit_index)
 
     def resend(self, now: float) -> None:

@@ -523,6 +523,15 @@ class Replica:
             return
         self._rounds.add(done)
 
+    def index_confirmed_by(self, peer: str, term: int) -> int | None:
+        """Return a read index for a peer's reads without sending probes, or None if :meth:`read_index` is needed.
+
+        The peer must have been in ``term`` after its reads began. In this leader's term, that proves what a reply to
+        a probe would prove, and is enough if the two members are a majority of the voters.
+        """
+        confirms = term == self.term and peer in self._peers.recognised and self._quorum({peer})
+        return self._raft.commit_index if confirms and self._raft.established else None
+
     def close(self) -> None:
         """Fail pending reads and sync the log. The log stays open, for the owner to close."""
         self._reads.fail()

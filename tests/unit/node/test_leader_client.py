@@ -88,6 +88,9 @@ class Port:
         self.cluster.wire.append((self.address, peer, message))
         return True
 
+    def index_confirmed_by(self, peer: str, term: int) -> None:
+        return None
+
     def read_index(self, done: Callable[[int | None], None]) -> None:
         self.reads.append(done)
 
@@ -95,10 +98,10 @@ class Port:
 class Cluster:
     """Three cores, a log that is one list, and messages that move when the test says so."""
 
-    def __init__(self, lease_timeout: float | None = 1.0) -> None:
+    def __init__(self, lease_timeout: float | None = 1.0, now: float = 100.0) -> None:
         self.leader: str | None = None
         self.term = 0
-        self.now = 100.0
+        self.now = now
         self.log: list[bytes] = []
         self.protocol = 2
         self.wire: deque[tuple[str, str, Message]] = deque()
@@ -732,6 +735,23 @@ def test_readers_that_wait_share_one_confirmation_and_later_ones_wait_for_the_ne
     confirm(9)
     cluster.deliver()
     assert seen == [("first", 7), ("second", 9)]
+
+
+def test_an_answer_to_the_previous_hosts_barrier_confirms_no_read_of_the_next_host() -> None:
+    before = Cluster()
+    before.elect("n1")
+    before.cores["n2"].barrier(lambda _index: None)
+    before.deliver()
+    before.ports["n1"].reads.pop()(4)
+    after = Cluster(now=before.now + 1)
+    after.elect("n1")
+    seen: list[int | None] = []
+    after.cores["n2"].barrier(seen.append)
+    after.wire += before.wire
+    after.deliver()
+    after.ports["n1"].reads.pop()(5)
+    after.deliver()
+    assert seen == [5]
 
 
 def test_a_barrier_survives_a_leader_that_could_not_confirm() -> None:
