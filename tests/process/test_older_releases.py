@@ -19,7 +19,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
-from tests.fixtures.make import PEERS, SECRET, TABLES
+from tests.fixtures.make import PEERS, SECRET, TABLES, WITH_FUNCTION
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -228,6 +228,20 @@ def test_an_archive_with_digests_is_restored(release: Path, unpack: Callable[[st
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(max(segments).last), "--yes"]
     lines = run_site(release, folder, [restore], ["SELECT title FROM book ORDER BY id"])
     assert [title for (title,) in json.loads(lines[-1])] == EXPECTED["format5"]["digests"]["titles"]
+
+
+def test_an_archive_with_a_digest_of_whole_tables_is_restored(
+    unpack: Callable[[str, str], Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The transaction applies only if this release hashes the tables as the release that wrote it did."""
+    folder = unpack("format6", "tables")
+    monkeypatch.setenv("RAFTSQLITE_DEFAULT", WITH_FUNCTION)
+    last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
+    lines = run_site(PRESENT, folder, [restore], ["SELECT title FROM book ORDER BY id"])
+    titles = [title for (title,) in json.loads(lines[-1])]
+    assert titles == EXPECTED["format6"]["tables"]["titles"]
+    assert titles[0] == "RIVER 1"
 
 
 def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
