@@ -16,6 +16,7 @@ from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
 from .configuration.purposes import only_caches
 from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
+from .node.telemetry.releases import is_outdated
 from .status import has_begun, has_leader, votes
 
 __all__ = [
@@ -106,9 +107,21 @@ def _of_group(alias: str, groups: Mapping[str, NodeStatus | str], now: float) ->
         return
     yield from findings_of(status, now, needs_backup=not only_caches(alias))
     follows = followed_by(alias)
+    if follows is None:
+        yield from _of_releases(status)
     first = groups.get(follows or "", "")
     if not isinstance(first, str) and has_begun(status) and has_begun(first):
         yield from _of_machines(alias, status, str(follows), first)
+
+
+def _of_releases(status: NodeStatus) -> Iterator[Finding]:
+    releases = {each["address"]: found for each in status["members"] if (found := each.get("release"))}
+    if len({each["id"] for each in releases.values()}) > 1:
+        named = ", ".join(f"{address} has {each['id']}" for address, each in releases.items())
+        yield Finding(f"The machines have different releases: {named}.")
+    for address, release in releases.items():
+        if is_outdated(release, status):
+            yield Finding(f"{address} has missed a deploy, so it serves no requests or tasks. Run deploy.sh.")
 
 
 def _of_machines(alias: str, status: NodeStatus, follows: str, first: NodeStatus) -> Iterator[Finding]:

@@ -20,6 +20,7 @@ from ..dbapi.freshness import LOCAL, Freshness, SeenState, begin_request, end_re
 from ..node.api import Availability, Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
+from ..node.telemetry.releases import installed_release, is_outdated
 from ..sqlite.determinism.connections import Connection as SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
@@ -56,6 +57,8 @@ __all__ = [
     "expire_barriers",
     "from_reader",
     "gateway",
+    "installed_release",
+    "is_outdated",
     "memory_database",
     "uptime",
 ]

@@ -10,7 +10,7 @@ from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 from ..sqlite.replay.aborts import Abort
-from .status_types import ApplyingStatus
+from .status_types import ApplyingStatus, ReleaseStatus
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
@@ -67,6 +67,7 @@ class MemberReport(TypedDict, total=False):
     speaks: int  # the newest protocol version that the member supports
     package: str
     sqlite: str
+    release: ReleaseStatus | None  # of the project
 
     # Added by the receiver: its monotonic time and its commit index when the report arrived
     heard: float

@@ -102,6 +102,13 @@ class SpaceStatus(TypedDict, total=False):
     room: int
 
 
+class ReleaseStatus(TypedDict):
+    """A release of the project. ``id`` is a hash of its files, and ``number`` rises with each finished deploy."""
+
+    id: str
+    number: int
+
+
 class MemberMeasures(TypedDict):
     """The keys of a member's status that give its clock offset, disk usage and software versions."""
 
@@ -110,6 +117,7 @@ class MemberMeasures(TypedDict):
     log_bytes: int | None
     package: str | None
     sqlite: str | None
+    release: ReleaseStatus | None
 
 
 class MemberStatus(MemberMeasures):

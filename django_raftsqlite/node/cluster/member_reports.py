@@ -132,6 +132,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "verified": (dict,),
     "receiving": (dict,),
     "space": (dict,),
+    "release": (dict,),
 }
 
 
@@ -148,6 +149,8 @@ def _checked(message: Message) -> MemberReport:
         raise ValueError("a state must be an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
         raise ValueError("disk space must be a number of bytes")
+    if (release := message.get("release")) and (type(release.get("id")), type(release.get("number"))) != (str, int):
+        raise ValueError("a release must be an id and a number")
     report = cast("MemberReport", message)
     blocked_entry_in(report)
     return report

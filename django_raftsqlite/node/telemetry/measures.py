@@ -24,11 +24,13 @@ from ..messages import MemberReport
 from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
 from .clocks import Clocks
 from .figures import Figures, Recent
+from .releases import installed_release
 
 logger = logging.getLogger("django_raftsqlite.node")
 
 DISK_CHECK_INTERVAL_SECONDS = 5.0
 """The time for which the content of ``last-backup.json`` is cached, since the loop thread reads that file."""
+RELEASE_CACHE_SECONDS = 0.4
 
 LAST_BACKUP = "last-backup.json"
 """The file in the node's folder in which a backup records its manifest and destination."""
@@ -97,6 +99,7 @@ class Measures:
         self._events = events
         self._address = config.address
         self._backup = LastBackup(config.folder)
+        self._release, self._release_read = installed_release(), monotonic()
         self._view: RaftView | None = None
         self._leader: str | None = None
         self._led: tuple[str, int] | None = None  # the latest known leader and term
@@ -186,8 +189,11 @@ class Measures:
 
     def progress(self) -> MemberReport:
         """Return the last backup and the software versions, for this node's report to the other members."""
+        if monotonic() - self._release_read > RELEASE_CACHE_SECONDS:
+            self._release, self._release_read = installed_release(), monotonic()
         return {
             "backup": self._backup(),
+            "release": self._release,
             "package": __version__,
             "sqlite": apsw.sqlite_lib_version(),
         }
@@ -212,6 +218,7 @@ class Measures:
             "log_bytes": report.get("log_bytes"),
             "package": report.get("package"),
             "sqlite": report.get("sqlite"),
+            "release": report.get("release"),
         }
 
     def to_builtins(self) -> dict[str, Any]:
