@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import random
+import re
+import time
 import uuid
 from argparse import ArgumentParser
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from traceback import format_exception
+from datetime import timedelta
+from traceback import format_exception, walk_tb
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
@@ -20,7 +24,7 @@ from django.utils import timezone
 
 from ..common.clock import monotonic
 from ..errors import LockLost, WriteAborted
-from ..gateway import begin_request, end_request, gateway
+from ..gateway import begin_request, end_request, gateway, installed_release, is_outdated
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
@@ -41,6 +45,10 @@ PAUSE = 0.02, 0.1
 ATTEMPTS = 5
 LOST = " was lost while it ran this task."
 """Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
+UNKNOWN_SECONDS = 900.0
+"""The time for which a task waits for a worker whose code can import it, and accepts its arguments."""
+UNKNOWN_SINCE = "unknown_since="
+"""Precedes the Unix time at which that wait began, in the task's ``traceback``."""
 
 
 class WorkerLost(Exception):
@@ -202,6 +210,10 @@ class Worker:
 
     def _work(self, name: str, held: Held, keeper: Keeper) -> None:
         node = gateway(self._using)
+        # raft serve stops the workers of a machine that has missed a deploy, but may notice that a second later.
+        while (release := installed_release()) and is_outdated(release, node.status()):
+            if self._stopped(POLL_SECONDS) or self._batch:
+                return
         self._resume(held)
         while not self._stopped(0) and self._left != 0:
             close_old_connections()
@@ -305,9 +317,27 @@ class Worker:
             value = self._call(stored)
         except BaseException as error:  # sys.exit(), too
             # Within the handler, where receivers of task_finished look for the exception.
-            self._finish(stored, _failure(error), held=held)
+            if not (_needs_other_code(stored, error) and self._postpone(stored, error, held)):
+                self._finish(stored, _failure(error), held=held)
         else:
             self._finish(stored, {"status": "SUCCESSFUL", "return_value": value}, held=held)
+
+    def _postpone(self, stored: DBTaskResult[Any, Any], error: BaseException, held: Held) -> bool:
+        """Leave a task to a worker of another release. Return False if the task has waited too long for one."""
+        found = re.search(rf"^{UNKNOWN_SINCE}(\d+)$", stored.traceback, re.MULTILINE)
+        since = int(found[1] if found else time.time())
+        if (waited := time.time() - since) > UNKNOWN_SECONDS:
+            return False
+        logger.warning("task %s waits for a worker with other code: %r", stored.pk, error)
+        with held.atomic():
+            self._mine(stored).update(
+                status="READY",
+                started_at=None,
+                worker_ids=stored.worker_ids[:-1],
+                run_after=timezone.now() + timedelta(seconds=min(max(waited / 2, 2.0), 60.0)),
+                traceback="\n".join([*_losses(stored), f"{UNKNOWN_SINCE}{since}"]),
+            )
+        return True
 
     def _call(self, stored: DBTaskResult[Any, Any]) -> Any:
         from django_tasks_db.compat import TaskContext, normalize_json, task_started  # noqa: PLC0415
@@ -376,6 +406,23 @@ class Worker:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
                 if self._stopped(POLL_SECONDS):
                     raise
+
+
+def _needs_other_code(stored: DBTaskResult[Any, Any], error: BaseException) -> bool:
+    """Return whether a task never began, because this process cannot import it or bind its arguments."""
+    try:
+        task = stored.task
+    except BaseException:  # importing a module can raise anything
+        return True
+    code = getattr(inspect.unwrap(task.func), "__code__", None)
+    if not isinstance(error, TypeError) or any(frame.f_code is code for frame, _ in walk_tb(error.__traceback__)):
+        return False
+    try:
+        context = [None] * task.takes_context
+        inspect.signature(task.func).bind(*context, *stored.args_kwargs["args"], **stored.args_kwargs["kwargs"])
+    except (TypeError, ValueError, KeyError):
+        return True
+    return False
 
 
 def _losses(task: DBTaskResult[Any, Any]) -> list[str]:
