@@ -111,7 +111,8 @@ def is_hosting_command(argv: Sequence[str]) -> bool:
 
     That must be known before the command runs, since an application may query the database while Django starts.
     """
-    if command_of(argv) != "raft" or "--reload" in takewhile("--".__ne__, argv) or FINGERPRINT in os.environ:
+    is_request = not {"--reload", "--pause"}.isdisjoint(takewhile("--".__ne__, argv))
+    if command_of(argv) != "raft" or is_request or FINGERPRINT in os.environ:
         return False
     verbs = (word for before, word in pairwise(argv[1:]) if not word.startswith("-") and before not in _WITH_VALUE)
     return next(verbs, None) in {"node", "serve"}

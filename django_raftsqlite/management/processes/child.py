@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
+import select
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -24,6 +27,10 @@ OOM_SCORE = 500
 """Added to a service's share of the memory, in thousandths, when Linux chooses a process to kill (proc(5))."""
 LAST_LINES = 20
 PIPE_BYTES = 65536
+SETTLE_SECONDS = 0.3
+"""The time in which handshakes finish, and a server begins to read the requests that it has just accepted."""
+QUEUE_SECONDS = 15.0
+"""The longest time for which SIGTERM is delayed because a server has not accepted its queued connections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +148,9 @@ class ServiceChild(Child):
         super().__init__(program)
         self._tail = b""
         self._terminated: set[int] = set()
+        self._listeners: list[socket.socket] = []
+        self._refusing_since = self._last_queued = 0.0
+        self.signalled = math.inf  # when the child got SIGTERM, by the monotonic clock
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         process = subprocess.Popen(  # noqa: S603 - the operator's own command
@@ -184,12 +194,37 @@ class ServiceChild(Child):
             errors.write(piece)
         return [], not piece
 
+    def interrupt(self) -> None:
+        """Refuse new connections. The child gets SIGTERM once it has accepted those that are queued."""
+        if not self.stopping and self.ended() is None:
+            self._listeners = process_group.refuse_connections(self.pid)
+            self._refusing_since = self._last_queued = monotonic()
+            self._signal_if_drained()
+        self.stopping = True
+
+    def _signal_if_drained(self) -> None:
+        queues, now = select.poll(), monotonic()
+        for listener in self._listeners:
+            queues.register(listener, select.POLLIN)
+        if queues.poll(0) and now < self._refusing_since + QUEUE_SECONDS:
+            self._last_queued = now
+        elif not self._listeners or now > self._last_queued + SETTLE_SECONDS:
+            self._close_listeners()
+            self._process.send_signal(self.STOP)
+            self.signalled = now
+
+    def _close_listeners(self) -> None:
+        while self._listeners:
+            self._listeners.pop().close()
+
     def ended(self) -> int | None:
         """Return the exit status, or None while the child runs.
 
         A child that was asked to stop lasts until the processes that it left behind have ended, such as a web server
         behind a start script. This method sends each of those SIGTERM once.
         """
+        if self._listeners:
+            self._signal_if_drained()
         status = super().ended()
         if status is None or not self.stopping:
             return status
@@ -215,6 +250,7 @@ class ServiceChild(Child):
     def close(self) -> None:
         """Kill what it left behind, such as the workers of a web server, which would keep the port."""
         self._kill_group()
+        self._close_listeners()
         self._watchdog.kill()
         self._watchdog.communicate()
         super().close()

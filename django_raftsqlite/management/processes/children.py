@@ -49,6 +49,11 @@ class Children:
         self.unstartable.pop(program.name, None)
         self._selector.register(child.output, selectors.EVENT_READ, child)
 
+    def cancel_restarts(self) -> None:
+        """Forget the programs that are due to start again."""
+        self._due.clear()
+        self.unstartable.clear()
+
     def retire(self, child: Child) -> None:
         """Free the name of a stopping child, so that its successor can start before it has ended."""
         self.leaving.append(self.running.pop(child.program.name))

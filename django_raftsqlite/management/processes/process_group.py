@@ -12,6 +12,8 @@ PROC = Path("/proc")
 TCP_LISTEN = "0A"
 PIDFD_GETFD = 438
 """The number of the system call, for which Python has no function."""
+SO_BINDTOIFINDEX = 62
+NO_INTERFACE = 2**31 - 1
 
 
 def can_list() -> bool:
@@ -35,33 +37,57 @@ def topmost(parents: dict[int, int]) -> set[int]:
     return {pid for pid, parent in parents.items() if parent not in parents}
 
 
+def refuse_connections(group: int) -> list[socket.socket]:
+    """Make the group's listening TCP sockets refuse new connections, and return copies that the caller must close.
+
+    Closing a socket would reset the connections in its queue, whose requests a load balancer has already sent. A
+    socket that is bound to a missing network interface keeps its queue. That needs Linux 5.7.
+    """
+    listeners, _ = _listeners(group)
+    for listener in listeners:
+        with suppress(OSError):
+            listener.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_INTERFACE)
+    return listeners
+
+
 def stop_listening(group: int) -> bool:
     """Shut down the listening TCP sockets of the group's processes. Return whether their ports are now free.
 
     gunicorn and uvicorn stop accepting at SIGTERM, but hold the socket until their last request has ended. Accepted
-    connections are not affected. This needs Linux 5.6 and the right to trace those processes, which containers may
-    lack.
+    connections are not affected.
+    """
+    listeners, complete = _listeners(group)
+    for listener in listeners:
+        with listener, suppress(OSError):
+            listener.shutdown(socket.SHUT_RDWR)
+    return complete
+
+
+def _listeners(group: int) -> tuple[list[socket.socket], bool]:
+    """Return copies of the group's listening TCP sockets, and whether each socket could be copied.
+
+    This needs Linux 5.6 and the right to trace the group's processes, which containers may lack.
     """
     if not can_list() or not hasattr(os, "pidfd_open"):
-        return False
+        return [], False
     listening = set()
     for table in ("tcp", "tcp6"):
         with suppress(OSError), (PROC / "net" / table).open() as rows:
             listening |= {f"socket:[{row[9]}]" for row in map(str.split, rows) if row[3] == TCP_LISTEN}
-    held = set()
+    held, copies = set(), []
     for pid in members(group):
         with suppress(OSError):  # the process has just ended
             for descriptor in (PROC / str(pid) / "fd").iterdir():
                 with suppress(OSError):
                     if (target := str(descriptor.readlink())) in listening:
                         held.add(target)
-                        _shut_down(pid, int(descriptor.name), target)
+                        copies.append(_copy_socket(pid, int(descriptor.name), target))
                         listening.remove(target)
-    return held.isdisjoint(listening)
+    return copies, held.isdisjoint(listening)
 
 
-def _shut_down(pid: int, descriptor: int, target: str) -> None:
-    """Shut down another process's socket, if its descriptor still refers to ``target``. Raises OSError."""
+def _copy_socket(pid: int, descriptor: int, target: str) -> socket.socket:
+    """Return a copy of another process's socket, if its descriptor still refers to ``target``. Raises OSError."""
     with ExitStack() as stack:
         process = os.pidfd_open(pid)
         stack.callback(os.close, process)
@@ -69,9 +95,9 @@ def _shut_down(pid: int, descriptor: int, target: str) -> None:
         if copy < 0:
             raise OSError(ctypes.get_errno(), "pidfd_getfd")
         stack.callback(os.close, copy)
-        if f"socket:[{os.fstat(copy).st_ino}]" == target:
-            with socket.fromfd(copy, socket.AF_INET, socket.SOCK_STREAM) as listener:
-                listener.shutdown(socket.SHUT_RDWR)
+        if f"socket:[{os.fstat(copy).st_ino}]" != target:
+            raise FileNotFoundError(target)
+        return socket.socket(fileno=os.dup(copy))
 
 
 def command_line(pid: int) -> list[str]:

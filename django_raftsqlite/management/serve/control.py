@@ -7,8 +7,8 @@ import json
 import os
 import signal
 import time
-from collections.abc import Mapping
-from dataclasses import asdict
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from ...node.api import NodeConfig
 from .served import Outcome
 
 NAME = "serve.json"
+PAUSE_REQUEST = "serve.pause"
 POLL_SECONDS = 0.1
 
 
@@ -41,17 +42,27 @@ class ControlFile:
             raise CommandError(
                 f"raft serve is already running for {config.name}, as process {_read(path).get('pid', '?')}"
             ) from None
-        self._content: dict[str, Any] = {"pid": os.getpid(), "failing": {}}
+        self._content: dict[str, Any] = {"pid": os.getpid(), "failing": {}, "paused": False}
+        self._pause_request = config.folder / PAUSE_REQUEST
+        self.take_pause_request()  # it was meant for an earlier process
         self.note_reload(Outcome(0.0))
 
     def note_reload(self, outcome: Outcome) -> None:
         """Record how a reload has ended."""
         self._write(asdict(outcome))
 
-    def note_failing(self, failing: Mapping[str, str]) -> None:
-        """Record the children that keep dying, and how each of them ended."""
-        if failing != self._content["failing"]:
-            self._write({"failing": failing})
+    def note_children(self, failing: Mapping[str, str], *, paused: bool) -> None:
+        """Record how each child that keeps dying has ended, and whether the children are paused."""
+        if (failing, paused) != (self._content["failing"], self._content["paused"]):
+            self._write({"failing": failing, "paused": paused})
+
+    def take_pause_request(self) -> bool:
+        """Return whether :func:`pause_running` was called since the last call."""
+        try:
+            self._pause_request.unlink()
+        except OSError:
+            return False
+        return True
 
     def _write(self, changes: Mapping[str, Any]) -> None:
         self._content |= changes
@@ -67,34 +78,52 @@ class ControlFile:
         os.close(self._descriptor)
 
 
-def reload_running(config: NodeConfig, timeout: float) -> None:
-    """Send SIGHUP to the running ``raft serve``, and wait for the outcome. Raises CommandError unless it reloads."""
-    path, asked, deadline = config.folder / NAME, time.time(), monotonic() + timeout
-    pid = _read(path).get("pid")
-    if pid is None or not _is_locked(path):
-        raise CommandError(f"raft serve is not running for {config.name}, or this user may not read {path}")
+def reload_running(config: NodeConfig, timeout: float) -> Outcome:
+    """Send SIGHUP to the running ``raft serve``, and return the outcome. Raises CommandError if there is none."""
+    asked, pid = time.time(), _require_running(config)["pid"]
     try:
         os.kill(pid, signal.SIGHUP)
     except OSError as error:
         raise CommandError(f"raft serve (process {pid}) cannot be signalled: {error.strerror}") from error
-    while (state := _read(path)).get("began", 0.0) < asked:
+    state = _wait(config, pid, "reload", timeout, lambda state: state.get("began", 0.0) >= asked)
+    return Outcome(**{each.name: state[each.name] for each in fields(Outcome) if each.name in state})
+
+
+def pause_running(config: NodeConfig, timeout: float) -> None:
+    """Make the running ``raft serve`` stop its children, and wait until they have ended. Raises CommandError."""
+    state, request = _require_running(config), config.folder / PAUSE_REQUEST
+    if "paused" not in state:
+        raise CommandError("the running raft serve is too old to pause: stop the service instead")
+    try:
+        request.touch()
+    except OSError as error:
+        raise CommandError(f"{request} cannot be written: {error.strerror}") from error
+    _wait(config, state["pid"], "pause", timeout, lambda state: state.get("paused") and not request.exists())
+
+
+def running_state(config: NodeConfig) -> dict[str, Any]:
+    """Return the content of the file, or nothing if no ``raft serve`` is running."""
+    state = _read(config.folder / NAME)
+    return state if state and _is_locked(config.folder / NAME) else {}
+
+
+def _require_running(config: NodeConfig) -> dict[str, Any]:
+    if state := running_state(config):
+        return state
+    raise CommandError(
+        f"raft serve is not running for {config.name}, or this user may not read {config.folder / NAME}"
+    )
+
+
+def _wait(config: NodeConfig, pid: int, what: str, timeout: float, done: Callable[[Any], object]) -> dict[str, Any]:
+    path, deadline = config.folder / NAME, monotonic() + timeout
+    while not done(state := _read(path)):
         if not _is_locked(path) or state.get("pid", pid) != pid:
-            raise CommandError("raft serve has ended during the reload")
+            raise CommandError(f"raft serve has ended during the {what}")
         if monotonic() > deadline:
-            raise CommandError(f"raft serve has not finished the reload after {timeout:g} s")
+            raise CommandError(f"raft serve has not finished the {what} after {timeout:g} s")
         time.sleep(POLL_SECONDS)
-    if state["problem"] is not None:
-        result = (
-            "the old children were stopped, but" if state.get("replaced") else "the old code keeps running, because"
-        )
-        raise CommandError("\n    ".join([f"{result} {state['problem']}", *state.get("lines", ())]))
-
-
-def failing_children(config: NodeConfig) -> dict[str, str]:
-    """Return how each child of the running ``raft serve`` that keeps dying has ended, by the child's name."""
-    path = config.folder / NAME
-    failing = dict(_read(path).get("failing", {}))
-    return failing if failing and _is_locked(path) else {}
+    return state
 
 
 def _read(path: Path) -> dict[str, Any]:

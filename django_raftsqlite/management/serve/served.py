@@ -12,6 +12,7 @@ from ...common.clock import monotonic
 from ..processes.child import Child, Service, ServiceChild, describe_exit
 from ..processes.children import Children
 from ..processes.process_group import stop_listening
+from .release_check import STARTING
 
 GRACE_SECONDS = 60.0
 """Seconds in which a child has to end, by default."""
@@ -21,6 +22,7 @@ CHECK_TIMEOUT_SECONDS = 120.0
 """Seconds in which the new code has to load."""
 RESTART = 4
 """The check's exit status if the new code cannot share the running nodes."""
+PAUSED = "raft serve was paused: finish the deploy, or reload the service"
 WEB = "web"
 """The name of the web server among the children."""
 STAY_UP_SECONDS = 2.0
@@ -50,13 +52,15 @@ class Backup:
 class Outcome:
     """How the reload ended that ``began`` at this Unix time. ``problem`` is None if it succeeded.
 
-    ``lines`` are the last ones of the child that failed. ``replaced`` means that the old children were stopped.
+    ``lines`` are the last ones of the child that failed. ``replaced`` means that the old children were stopped, and
+    ``needs_restart`` that the new code cannot share the running nodes.
     """
 
     began: float
     problem: str | None = None
     lines: Sequence[str] = ()
     replaced: bool = False
+    needs_restart: bool = False
 
 
 @dataclass(slots=True)
@@ -74,6 +78,7 @@ class Services:
     """Keeps ``lasting`` running, and replaces those children after a reload if ``check`` succeeds.
 
     A child that was asked to stop is killed after ``grace`` seconds. ``reloaded`` is called when a reload has ended.
+    No children run after :meth:`pause`, or while ``obstacle()`` gives a reason.
     The main thread owns everything, and its signal handlers may call :meth:`reload`, :meth:`reopen_logs` and
     :meth:`wake`.
     """
@@ -87,7 +92,10 @@ class Services:
         grace: float,
         announce: Callable[[str], None],
         reloaded: Callable[[Outcome], None],
+        obstacle: Callable[[], str | None],
     ) -> None:
+        self._obstacle, self._paused = obstacle, False
+        self._why_stopped: str | None = "they have not been started"
         self._lasting, self._check, self._backup, self._grace = lasting, check, backup, grace
         self._announce, self._reloaded = announce, reloaded
         self._children = Children(lambda _name, _line: None, announce)
@@ -104,10 +112,41 @@ class Services:
         dying = {name: how for name, (count, how) in self._deaths.items() if count >= DYING}
         return dying | self._children.unstartable
 
-    def start(self) -> None:
-        """Start the lasting children."""
+    @property
+    def paused(self) -> bool:
+        """Whether all children have ended after :meth:`pause`."""
+        return self._paused and self._children.none_left and not self._children.leaving
+
+    @property
+    def reloading(self) -> bool:
+        """Whether a reload is in progress, or was asked for."""
+        return self._reload_asked or self._reload is not None
+
+    def start_or_stop(self) -> None:
+        """Start or stop the children, if the reason against running them has changed."""
+        if self._reload is None and (why := PAUSED if self._paused else self._obstacle()) != self._why_stopped:
+            self._replace_children(why)
+
+    def pause(self) -> None:
+        """Stop the children until the next reload. No reload may be in progress."""
+        self._paused = True
+        self.start_or_stop()
+
+    def _replace_children(self, why_stopped: str | None) -> None:
+        """Ask the lasting children to stop. New ones follow, unless ``why_stopped`` gives a reason."""
+        self._why_stopped = why_stopped
+        self._deaths.clear()
+        self._children.cancel_restarts()
+        for child in self._children.running.values():
+            if why_stopped or child.program in self._lasting:
+                child.interrupt()
+                self._deadlines.setdefault(child, monotonic() + self._grace)
+        if why_stopped:
+            self._announce(f"not serving, because {why_stopped}")
+            return
         for service in self._lasting:
-            self._children.start_afresh(service)
+            if service.name not in self._children.running:
+                self._children.start_afresh(service)
 
     def reload(self) -> None:
         """Ask for a reload. During a reload, another one follows it."""
@@ -126,7 +165,7 @@ class Services:
     def step(self, timeout: float) -> None:
         """Wait for up to ``timeout`` seconds, and do what is due."""
         for child, status in self._children.wait(
-            timeout if self._reload is None else min(timeout, RELOAD_POLL_SECONDS)
+            timeout if self._reload is None and not self._deadlines else min(timeout, RELOAD_POLL_SECONDS)
         ):
             assert isinstance(child, ServiceChild)
             self._deadlines.pop(child, None)
@@ -136,7 +175,7 @@ class Services:
                 self._on_backup_ended(status)
             elif not child.stopping:
                 self._on_death(child, status)
-            elif child.program.name not in self._children.running:
+            elif not self._why_stopped and child.program.name not in self._children.running:
                 self._children.start_afresh(child.program)
         for child, deadline in list(self._deadlines.items()):
             if monotonic() > deadline:
@@ -151,11 +190,11 @@ class Services:
             if isinstance(web := self._children.running.get(WEB), ServiceChild):
                 web.signal_gunicorn(signal.SIGUSR1)
         if self._reload is not None and self._reload.stopped is not None:
-            self._hand_over_port(self._reload, monotonic() - self._reload.stopped)
+            self._hand_over_port(self._reload)
             self._watch_new_children(self._reload)
-        if self._reload_asked and self._reload is None:
+        if self._reload_asked and self._reload is None and self._why_stopped != STARTING:
             self._begin_reload()
-        if self._backup is not None and time.time() >= self._backup_due:
+        if self._backup is not None and not self._why_stopped and time.time() >= self._backup_due:
             self._begin_backup(self._backup)
 
     def close(self, hurry: Callable[[], bool]) -> None:
@@ -188,26 +227,23 @@ class Services:
     def _on_checked(self, check: ServiceChild, status: int) -> None:
         assert self._reload is not None
         if status == RESTART:
-            self._end_reload("the new code needs new nodes: restart the service", check.last_lines)
+            # The deploy.sh of 0.3.0 looks for these words.
+            self._end_reload("the new code needs new nodes: restart the service", check.last_lines, restart=True)
         elif status != 0:
             self._end_reload(f"the new code does not load (its check {describe_exit(status)})", check.last_lines)
         else:
             self._reload.stopped = monotonic()
             # A child that is still loading the code has proved nothing, and the check has shown how long that takes.
             self._reload.stay_up = STAY_UP_SECONDS + min(2 * (monotonic() - check.started), MAX_LOAD_SECONDS)
-            self._deaths.clear()
-            for service in self._lasting:
-                child = self._children.running.get(service.name)
-                if child is None:
-                    self._children.start_afresh(service)
-                else:
-                    child.interrupt()
-                    self._deadlines.setdefault(child, monotonic() + self._grace)
+            self._paused = False
+            self._replace_children(self._obstacle())
+            if self._why_stopped:
+                self._end_reload(self._why_stopped)
 
-    def _hand_over_port(self, reload: _Reload, elapsed: float) -> None:
+    def _hand_over_port(self, reload: _Reload) -> None:
         """Start the new web server although the old one is still finishing its requests."""
         web = self._children.running.get(WEB)
-        if web is not None and web.stopping and elapsed >= OVERLAP_SECONDS and not reload.port_tried:
+        if isinstance(web, ServiceChild) and monotonic() >= web.signalled + OVERLAP_SECONDS and not reload.port_tried:
             reload.port_tried = True
             if stop_listening(web.pid):
                 self._children.retire(web)
@@ -223,10 +259,12 @@ class Services:
         elif all(self._uptime(service.name) >= reload.stay_up for service in self._lasting):
             self._end_reload(None)
 
-    def _end_reload(self, problem: str | None, lines: Sequence[str] = ()) -> None:
+    def _end_reload(self, problem: str | None, lines: Sequence[str] = (), *, restart: bool = False) -> None:
         assert self._reload is not None
         reload, self._reload = self._reload, None
-        self._reloaded(Outcome(reload.began, problem, lines, replaced=reload.stopped is not None))
+        self._reloaded(
+            Outcome(reload.began, problem, lines, replaced=reload.stopped is not None, needs_restart=restart)
+        )
 
     def _begin_backup(self, backup: Backup) -> None:
         self._backup_due = float("inf")

@@ -15,7 +15,8 @@ from ...node.status_types import NodeStatus
 from ...status import aliases, has_leader
 from ...verdict import Finding
 from ..context import configuration_of
-from .control import failing_children
+from .control import running_state
+from .served import PAUSED
 
 OVERDUE = timedelta(minutes=1)
 
@@ -23,7 +24,10 @@ OVERDUE = timedelta(minutes=1)
 def unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
     """Yield the findings that belong under ``alias``, whose node has just answered with ``status``."""
     if alias == aliases()[0]:
-        for name, how in failing_children(configuration_of(alias).node).items():
+        state = running_state(configuration_of(alias).node)
+        if state.get("paused"):
+            yield Finding(f"On this machine, {PAUSED}.")
+        for name, how in state.get("failing", {}).items():
             yield Finding(f'On this machine, the child "{name}" of raft serve keeps dying. It {how}', grave=True)
     if apps.is_installed("django_tasks_db") and has_leader(status) and status.get("ready"):
         try:

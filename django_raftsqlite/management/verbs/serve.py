@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
 from importlib import import_module
@@ -28,14 +29,15 @@ from django.utils.module_loading import import_string
 from ...common.clock import monotonic
 from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
 from ...status import aliases
-from ..arguments import Verbs, add_settings
+from ..arguments import Verbs, add_format, add_settings
 from ..backup import nightly
 from ..backup.backups import at_least_one
 from ..context import Context, configuration_of
 from ..processes.child import Service
-from ..serve.control import ControlFile, reload_running
+from ..serve.control import ControlFile, pause_running, reload_running, running_state
 from ..serve.fingerprint import differences, fingerprint
 from ..serve.hosting import POLL_SECONDS, Hosting
+from ..serve.release_check import ReleaseCheck
 from ..serve.served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, Services
 
 MOST_WORKERS = 256
@@ -78,11 +80,16 @@ def add(verbs: Verbs) -> None:
         metavar="N",
         help="how many nightly backups to keep; default: %(default)s",
     )
-    parser.add_argument(
+    request = parser.add_mutually_exclusive_group()
+    request.add_argument(
+        "--pause", action="store_true", help="make the running raft serve stop its children until the next reload"
+    )
+    request.add_argument(
         "--reload",
         action="store_true",
         help="make the running raft serve restart its children with the new code, and fail unless they stay up",
     )
+    add_format(parser)
     add_settings(parser)
 
 
@@ -93,10 +100,25 @@ def run(context: Context) -> None:
     if FINGERPRINT in os.environ:
         _check_new_code(context, json.loads(os.environ[FINGERPRINT]))
     elif context.options["reload"]:
-        reload_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT_SECONDS)
-        context.inform("the children were restarted with the new code")
+        _reload(context)
+    elif context.options["pause"]:
+        pause_running(configuration_of(aliases()[0]).node, RELOAD_TIMEOUT_SECONDS)
+        context.inform("the children have ended; raft serve --reload starts them again")
     else:
         _serve(context)
+
+
+def _reload(context: Context) -> None:
+    config = configuration_of(aliases()[0]).node
+    unchanged = "the service stays paused" if running_state(config).get("paused") else "the old code keeps running"
+    outcome = reload_running(config, RELOAD_TIMEOUT_SECONDS)
+    if context.options["format"] == "json":
+        context.write(json.dumps(asdict(outcome)))
+    elif outcome.problem is None:
+        context.inform("the children were restarted with the new code")
+    if outcome.problem is not None:
+        result = "the old children were stopped, but" if outcome.replaced else f"{unchanged}, because"
+        raise CommandError("\n    ".join([f"{result} {outcome.problem}", *outcome.lines]))
 
 
 def _check_new_code(context: Context, running: Mapping[str, str]) -> None:
@@ -167,16 +189,20 @@ def _serve(context: Context) -> None:
             grace=context.options["grace"],
             announce=announce,
             reloaded=_reporter(context, control),
+            obstacle=ReleaseCheck().obstacle,
         )
         try:
-            services.start()
+            services.start_or_stop()
             context.notify(f"READY=1\nSTATUS={hosting.summary}")
             due = monotonic() + POLL_SECONDS
             while not signals.stops:
                 services.step(max(due - monotonic(), 0.0))
-                control.note_failing(services.failing)
+                if not services.reloading and control.take_pause_request():
+                    services.pause()
+                control.note_children(services.failing, paused=services.paused)
                 if monotonic() >= due:
                     hosting.check()
+                    services.start_or_stop()
                     due = monotonic() + POLL_SECONDS
         finally:
             context.notify("STOPPING=1")

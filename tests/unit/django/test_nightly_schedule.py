@@ -40,7 +40,9 @@ def test_a_failed_backup_is_repeated_and_a_finished_one_waits_for_the_next_night
         grace=1,
         announce=print,
         reloaded=print,
+        obstacle=lambda: None,
     )
+    services.start_or_stop()
     try:
         while services._backup_due != nights[0]:
             assert time.monotonic() < deadline
