@@ -16,7 +16,7 @@ from pathlib import Path
 from .cluster import ROOT, wait_until
 from .hosts import DEADLINE, Failed, Hosts
 
-PACKAGES = "systemd,dbus,tzdata,openssh-server,openssh-client,rsync,python3,python3-venv,git,haproxy,iproute2"
+PACKAGES = "systemd,dbus,tzdata,openssh-server,openssh-client,rsync,python3,python3-venv,git,haproxy,iproute2,sudo"
 WHEELS = ("django-tasks-db", "django-tasks", "gunicorn", "whitenoise", "hatchling", "uvicorn")
 
 HOST = """

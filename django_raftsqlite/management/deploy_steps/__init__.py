@@ -1,4 +1,4 @@
-"""The steps that ``deploy.sh`` carries out on a machine: ``python3 -m deploy_steps RUN STEP [WORD]``.
+"""The steps that ``deploy.sh`` carries out on a machine: ``python3 -m deploy_steps HOST RUN STEP [WORD ...]``.
 
 ``raft init`` copies this package beside ``deploy.sh``. It runs as root with the standard library alone, since the
 machine may have another release of django-raftsqlite, or none. In the stage, ``deploy.sh`` has filled three

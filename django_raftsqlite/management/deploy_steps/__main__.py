@@ -6,28 +6,34 @@ import fcntl
 import os
 import signal
 import sys
+from typing import IO
 
-from .commands import ERRORS, STAGE, Failure
+from .commands import COMMAND_TIMEOUT_SECONDS, ERRORS, STAGE, Failure, say, wait
 from .files import text_of
 from .machine import Machine
 
 
-def main(run_id: str, step: str, *words: str) -> int:
+def _why_not_locked(lock: IO[str]) -> str | None:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return "a step of a deploy is still running here. Try again when it has ended."
+    return None
+
+
+def main(host: str, run_id: str, step: str, *words: str) -> int:
     """Carry out one step, and return the exit status."""
     os.umask(0o022)
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
-    machine = Machine(run_id)
     try:
         with (STAGE / "lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise Failure("a step of a deploy is still running here. Try again when it has ended.") from None
-            if text_of(STAGE / "run").strip() != run_id:
+            if (problem := wait(COMMAND_TIMEOUT_SECONDS, lambda: _why_not_locked(lock))) is not None:
+                raise Failure(problem)
+            if text_of(STAGE / "owner").strip() != run_id:
                 raise Failure("another deploy has begun here meanwhile")
-            getattr(Machine(run_id), step)(*words)  # this one has read the state under the lock
+            getattr(Machine(host, run_id), step)(*words)
     except ERRORS as error:
-        machine.say(str(error))
+        say(host, str(error))
         return int(step != "report")
     return 0
 

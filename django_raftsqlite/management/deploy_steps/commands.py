@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic  # noqa: TID251 - no project's tests run in this process
 from typing import Any
@@ -23,9 +25,17 @@ ERRORS = (Failure, OSError, ValueError, subprocess.TimeoutExpired)
 """What ends a step with a message."""
 
 
-def execute(*words: str | Path, timeout: float = COMMAND_TIMEOUT_SECONDS, cwd: Path = STAGE) -> tuple[int, str, str]:
+def say(host: str, text: str) -> None:
+    """Print a line. A step goes on to its end if the connection is lost."""
+    with suppress(OSError):
+        os.write(2, f"{host}: {text}\n".encode(errors="replace"))
+
+
+def execute(
+    *words: str | Path, timeout: float = COMMAND_TIMEOUT_SECONDS, cwd: Path = STAGE, env: dict[str, str] | None = None
+) -> tuple[int, str, str]:
     """Run a command, and return its exit status, its output and its errors."""
-    done = subprocess.run(words, cwd=cwd, capture_output=True, timeout=timeout, check=False)  # noqa: S603
+    done = subprocess.run(words, cwd=cwd, env=env, capture_output=True, timeout=timeout, check=False)  # noqa: S603
     return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
 
 

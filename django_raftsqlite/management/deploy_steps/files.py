@@ -129,11 +129,16 @@ class Files:
         undo = self.state["undo"]
         for name in [name for name in undo if undo[name] is None]:
             self._remove(Path(name))
-        for name in [name for name in undo if undo[name] is not None]:
+        for name in [name for name in undo if undo[name] is not None and self._differs_from_copy(name)]:
             with self._replacing(Path(name)) as draft:
                 self._copy(Path(undo[name]), draft)
         sync(self._project)
-        self.save(undo={}, written={})
+        with suppress(OSError):  # on a full disk, the next deploy closes the journal
+            self.save(undo={}, written={})
+
+    def _differs_from_copy(self, name: str) -> bool:
+        path, copy = Path(name), Path(self.state["undo"][name])
+        return digest_of(path) != digest_of(copy) or path.lstat().st_mode != copy.lstat().st_mode
 
     @staticmethod
     def _differs(path: Path, file: File) -> bool:

@@ -4,34 +4,27 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 import shlex
 import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, sync, wait
+from .accidents import Accidents
+from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, say, sync, wait
 from .files import File, Files, lines_of, text_of
+from .release import Release
 from .service import Service
+from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
 """A line of requirements.txt that installs the same code every time."""
 
-MANAGE = """#!/bin/sh
-# Runs manage.py with the environment and the user of the service. Run it as root.
-set -e
-# systemd reads the file, as it does for the service, and the shell quotes the result.
-variables=$(systemd-run --quiet --pipe --wait --collect --property=EnvironmentFile=/etc/{name}/environment \\
-  /bin/sh -c 'export -p' </dev/null)
-eval "$variables"
-cd /srv/{name}
-exec setpriv --reuid={name} --regid={name} --init-groups venv/bin/python manage.py "$@"
-"""
 VERSIONS = """
 import apsw, django_raftsqlite, hashlib, json, pathlib
 from django_raftsqlite.sqlite.entry import NEWEST
@@ -49,38 +42,55 @@ with reads("leader"):
 
 
 class Machine:
-    """This machine during the deploy ``run_id``. Each public method is a step, and raises Failure."""
+    """This machine during the deploy ``run_id``. Each public method is a step, and raises Failure.
 
-    def __init__(self, run_id: str) -> None:
-        self._run_id = run_id
-        self._plan = json.loads(text_of(STAGE / "own" / "machine.json"))
+    The journal of the changed files stays open until :meth:`commit`, so that :meth:`undo` can follow any other step.
+    """
+
+    def __init__(self, host: str, run_id: str) -> None:
+        self._run_id, self._say = run_id, partial(say, host)
+        try:
+            self._plan = json.loads(text_of(STAGE / "own" / "machine.json"))
+        except json.JSONDecodeError as error:
+            raise Failure(f"machine.json, line {error.lineno}: {error.msg}") from None
         name = self._name = self._plan["name"]
-        self._project = Path("/srv", name)
-        self._venv = self._project / "venv"
-        self._environment = Path("/etc", name, "environment")
-        self._certificate = Path("/etc", name, f"{self._plan['stem']}.pem")
-        self._unit = Path("/etc/systemd/system", f"{name}.service")
-        self._manage = Path("/usr/local/bin", f"{name}-manage")
-        self._files = Files(self._project, name)
+        self._files = Files(Path("/srv", name), name)
         self._state = self._files.state
-        self._service = Service(self._plan, self._manage, self._certificate)
-        self._disturbed = ""
+        release = self._release = Release(self._plan, self._state)
+        self._project, self._unit, self._manage = release.project, release.unit, release.manage
+        self._venv = self._project / "venv"
+        self._accidents = Accidents(release, self._state, name)
+        self._service = Service(self._plan, self._manage, release.certificate)
 
-    def say(self, text: str) -> None:
-        """Print a line. A step goes on to its end if the connection is lost."""
-        with suppress(OSError):
-            os.write(2, f"{self._plan['host']}: {text}\n".encode(errors="replace"))
+    def prepare(self, number: str, *flags: str) -> None:
+        """Check the release, install its requirements beside the present ones, and print its id and the state.
 
-    def prepare(self) -> None:
-        """Install the requirements beside the present ones, and print the machine's state for ``deploy.sh``."""
+        ``number`` is that of the site's latest deploy, and ``flags`` are those of ``deploy.sh`` that skip a check.
+        """
         self._adopt_first_installation()
-        venv = self._build_venv()
-        new = self._versions(venv)
-        has_other = self._unit.exists() and (self._venv / "bin/python").exists() and self._venv.resolve() != venv
-        old = self._versions(self._venv) if has_other else new
-        self._files.save(venv=str(venv), upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
-        self._refuse_edits(self._files.changes(self._wanted()))
-        running = self._service.is_active() and wait(10, self._service.why_no_leader) is None
+        self._state.update(number=int(number), flags=flags, id=self._release.identity(), disturbed="")
+        if not self._state["undo"] or "secrets" not in self._state:
+            self._state["secrets"] = self._release.secrets(installed=True)
+        self._accidents.check_unit()
+        self._accidents.check_secrets()
+        self._accidents.check_ignored_files()
+        venv, new = self._build_venv()
+        old, works = new, self._unit.exists()
+        try:
+            old = self._versions(self._venv) if works and self._venv.resolve() != venv else new
+        except (Failure, OSError):
+            self._say("the installed virtualenv no longer works, as after an upgrade of Python, and will be replaced")
+            works = False
+        self._state.update(venv=str(venv), upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
+        self._create_user()
+        if "settings" not in self._state:
+            self._state["settings"] = self._accidents.installed_settings()
+        if settings := self._accidents.staged_settings():
+            self._accidents.check_settings(settings, self._state["settings"])
+        keep = self._release.previous_static_files(self._state["settings"].get("static"))
+        self._files.save(new_settings=settings, keep=keep, served=self._service.why_no_answer() is None)
+        self._refuse_edits(self._files.changes(self._release.wanted()))
+        running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
         if running and old["sqlite"] != new["sqlite"]:
             raise Failure(
                 f"the new requirements bring SQLite {new['sqlite']}, and members with {old['sqlite']} would refuse "
@@ -92,36 +102,34 @@ class Machine:
         # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
         has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
         state = "running" if running else "stopped" if has_data and not self._state.get("founder") else "new"
-        sys.stdout.write(f"{state} upgrade" if self._state["upgrade"] else state)
+        state = "serving" if running and self._state["served"] else state
+        sys.stdout.write(f"\n{self._state['id']} {state}{' upgrade' * self._state['upgrade']}")
 
     def update(self, migrate: str) -> None:
-        """Bring a running machine to the new release."""
+        """Bring a running machine to the new release. It serves nothing while its code changes."""
         self._files.save(founder=False)
-        wanted = self._wanted()
-        changes = self._files.changes(wanted)
-        restart = bool(self._state["undo"]) or self._state["upgrade"] or self._service_changes(wanted)
+        changes = self._files.changes(self._release.wanted())
+        unfinished = {*map(Path, self._state["undo"])}
+        restart = self._state["upgrade"] or self._service_changes()
+        restart |= not unfinished.isdisjoint({self._venv, self._unit, self._release.environment})
+        new_code = any(self._project in path.parents for path in (*changes, *unfinished))
         self._create_folders(first=False)
         page_worked = self._service.why_no_page() is None
-        if restart:
+        if restart and not self._state["upgrade"]:  # an upgrade asks when it leaves service
             self._service.require_majority_without_me()
         with self._or_roll_back():
-            if self._state["upgrade"]:  # a running node refuses the processes of another version
-                self._systemctl("stop")
+            if restart or new_code or not self._state["served"]:
+                self._leave_service()
             self._install(changes)
             if migrate == "first":
                 self.migrate()
-            if not restart and any(self._project in path.parents for path in changes) and not self._reload():
-                self._service.require_majority_without_me()
-                restart = True
-            if restart:
-                self._systemctl("restart")
+            self._return_to_service(restart=restart)
             self._service.wait_until_caught_up()
             self._service.wait_until_it_answers()
             if page_worked:
                 self._service.expect(10, self._service.why_no_page)
-            if self._certificate in changes:
+            if self._release.certificate in changes:
                 self._service.expect(30, self._service.why_old_certificate)
-        self._commit(wanted)
 
     def start(self, role: str) -> None:
         """Install the release on a machine that does not serve, and start its service.
@@ -133,18 +141,17 @@ class Machine:
         with self._or_roll_back():
             if self._service.is_active():
                 self._systemctl("stop")
-            self._install(self._files.changes(self._wanted()))
+            self._install(self._files.changes(self._release.wanted()))
             run("systemctl", "enable", self._name)
             self._systemctl("restart")
 
     def finish(self, migrate: str) -> None:
         """Wait for a machine that :meth:`start` has started."""
-        with self._or_roll_back(disturbed="restart"):
+        with self._or_roll_back():
             self._service.wait_until_caught_up()
             if migrate == "first":
                 self.migrate()
             self._service.wait_until_it_answers()
-        self._commit(self._wanted())
 
     def install(self, role: str) -> None:
         """Do the same as :meth:`start`, but leave the service stopped."""
@@ -153,8 +160,35 @@ class Machine:
         self._create_folders(first=role == "first")
         self._files.save(founder=role != "member")
         with self._or_roll_back():
-            self._install(self._files.changes(self._wanted()))
-        self._commit(self._wanted())
+            self._install(self._files.changes(self._release.wanted()))
+
+    def commit(self, number: str) -> None:
+        """Close the journal, now that all machines work. A higher ``number`` stops those that missed the deploy."""
+        state, marker = self._state, self._release.marker
+        state["number"] = int(number)
+        previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
+        self._files.apply({marker: wanted[marker]})
+        old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}
+        if old and old != new and not (STAGE / "run").is_dir():
+            # The deploy.sh of 0.3.0 would revert these secrets unchecked. It stops if it cannot write this file.
+            (STAGE / "run").unlink(missing_ok=True)
+            (STAGE / "run").mkdir()
+        state.update(
+            retired=sorted({*state.get("retired", ()), *old} - new), variables=self._release.owners_variables()
+        )
+        state.update(settings=state["new_settings"], kept=state["keep"], ignored=self._accidents.ignored_files())
+        self._files.commit(wanted, deployed=self._run_id, deployed_id=state["id"], founder=False, disturbed="")
+        if previous is not None:
+            keep = {"original", Path(state["venv"]).name, Path(previous).readlink().name}
+            for venv in (self._project / ".venvs").iterdir():
+                if venv.name not in keep:
+                    shutil.rmtree(venv, ignore_errors=True)
+
+    def undo(self) -> None:
+        """Put the previous release back, because the deploy has failed on another machine."""
+        if self._state["disturbed"] == "restart" and self._state["served"]:
+            self._service.require_majority_without_me()
+        self._roll_back()
 
     def migrate(self) -> None:
         """Migrate the site's database, unless it is empty and may be the replacement of a lost one."""
@@ -167,8 +201,8 @@ class Machine:
                     f"`{self._manage.name} raft restore`. To begin a new site, run `{self._manage.name} migrate`. "
                     "Then deploy again."
                 )
-        self.say("migrating")
-        self.say(run(self._manage, "migrate", "--noinput", timeout=MIGRATE_TIMEOUT_SECONDS).rstrip())
+        self._say("migrating")
+        self._say(run(self._manage, "migrate", "--noinput", timeout=MIGRATE_TIMEOUT_SECONDS).rstrip())
 
     def report(self) -> None:
         """Say which release the machine has, and whether it answers."""
@@ -181,31 +215,7 @@ class Machine:
         state = (
             (self._service.why_no_answer() or "it answers") if self._service.is_active() else "its service is stopped"
         )
-        self.say(f"{release}; {state}")
-
-    def _wanted(self) -> dict[Path, File]:
-        own, shared, source = STAGE / "own", STAGE / "shared", STAGE / "project"
-        wanted: dict[Path, File] = {}
-        for folder, folders, names in os.walk(source):
-            for path in (Path(folder, name) for name in (*folders, *names)):
-                target = self._project / path.relative_to(source)
-                if path.is_symlink():
-                    wanted[target] = File(str(path.readlink()))
-                elif path.is_file():
-                    wanted[target] = File(path, path.stat().st_mode & 0o755 | 0o640)
-        unit = own / self._unit.name if (own / self._unit.name).exists() else shared / self._unit.name
-        generated = own / ("founder.env" if self._state.get("founder") else "member.env")
-        variables = "".join(map(text_of, (generated, shared / "environment", own / "environment")))
-        key = self._certificate.with_suffix(".key")
-        return wanted | {
-            self._venv: File(self._state["venv"]),
-            self._environment: File(variables.encode(errors="surrogateescape"), 0o600),
-            self._unit: File(text_of(unit).encode(errors="surrogateescape")),
-            self._manage: File(MANAGE.format(name=self._name).encode(), 0o755),
-            key.with_name("authority.pem"): File(own / "authority.pem"),
-            key: File(own / key.name, 0o600, owned_by_service=True),
-            self._certificate: File(own / self._certificate.name),
-        }
+        self._say(f"{release}; {state}")
 
     def _adopt_first_installation(self) -> None:
         """Learn what the ``install.sh`` of 0.2.0 has installed, so that later edits can be told from that."""
@@ -213,7 +223,7 @@ class Machine:
         if not self._state["files"] and (
             found := re.search(r"(?s)<<'END'\n(.*)END\n", text_of(source / "install.sh"))
         ):
-            texts = {str(path): text_of(source / path.name) for path in (self._environment, self._unit)}
+            texts = {str(path): text_of(source / path.name) for path in (self._release.environment, self._unit)}
             self._files.save(texts={**texts, str(self._manage): found[1]})
 
     def _refuse_edits(self, changes: dict[Path, File | None]) -> None:
@@ -223,43 +233,45 @@ class Machine:
                 "directory of deploy.sh, or move the edited file away. Then deploy again."
             )
 
-    def _service_changes(self, wanted: dict[Path, File]) -> bool:
+    def _service_changes(self) -> bool:
         """Return whether the unit or its variables change. A member has no more use for ``peers`` or ``join``."""
 
-        def settings(text: str) -> list[str]:
-            return [
-                line
-                for line in re.sub(r'"peers": (null, "join": )?\[[^}]*?"\]', "", text).splitlines()
-                if lines_of(line)
-            ]
+        def settings(unit: Path, variables: dict[str, str]) -> list[str]:
+            lines = [*filter(lines_of, text_of(unit).splitlines()), *sorted(map("=".join, variables.items()))]
+            return [re.sub(r'"peers": (null, "join": )?\[[^}]*?"\]', "", line) for line in lines]
 
-        texts = {path: wanted[path].content for path in (self._environment, self._unit)}
-        return any(
-            isinstance(new, bytes) and settings(new.decode(errors="surrogateescape")) != settings(text_of(path))
-            for path, new in texts.items()
-        )
+        installed = settings(self._unit, parse(text_of(self._release.environment)))
+        return installed != settings(self._release.staged_unit, self._release.variables())
 
-    def _build_venv(self) -> Path:
-        """Return a virtualenv with the requirements. A new one also gets a new commit of the same version."""
+    def _build_venv(self, *, afresh: bool = False) -> tuple[Path, dict[str, Any]]:
+        """Return a virtualenv with the requirements, and its versions. Unpinned requirements get a new one."""
         requirements = text_of(STAGE / "project" / "requirements.txt")
-        pinned = all(PINNED.fullmatch(line.strip()) for line in lines_of(requirements))
+        pinned = not afresh and all(PINNED.fullmatch(line.strip()) for line in lines_of(requirements))
         identity = f"{sys.version_info[:2]} {requirements} {'' if pinned else self._run_id}"
         venv = self._project / ".venvs" / hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:12]
-        if not (venv / "complete").exists():
-            self.say("installing the requirements")
+        if (venv / "complete").exists() and not afresh:
+            with suppress(Failure, OSError):
+                return venv, self._versions(venv)
+            return self._build_venv(afresh=True)
+        self._say("installing the requirements")
+        shutil.rmtree(venv, ignore_errors=True)
+        try:
+            run("python3", "-m", "venv", venv)
+            run(venv / "bin/pip", "install", "--requirement", "requirements.txt", cwd=STAGE / "project")
+        except Failure:
             shutil.rmtree(venv, ignore_errors=True)
-            try:
-                run("python3", "-m", "venv", venv)
-                run(venv / "bin/pip", "install", "--requirement", "requirements.txt", cwd=STAGE / "project")
-            except Failure:
-                shutil.rmtree(venv, ignore_errors=True)
-                raise
-            sync(venv)
-            (venv / "complete").touch()
-        return venv
+            raise
+        sync(venv)
+        (venv / "complete").touch()
+        return venv, self._versions(venv)
 
     def _versions(self, venv: Path) -> dict[str, Any]:
         return dict(parse_json(run(venv / "bin/python", "-I", "-c", VERSIONS, what="importing django-raftsqlite")))
+
+    def _create_user(self) -> None:
+        if execute("id", self._name)[0]:  # the id is the same on all machines, since they may share a directory
+            shell = "--shell=/usr/sbin/nologin"
+            run("useradd", "--uid=10001", "--user-group", f"--home-dir={self._project}", shell, self._name)
 
     def _create_folders(self, *, first: bool) -> None:
         name, archive = self._name, self._plan["archive"]
@@ -269,9 +281,6 @@ class Machine:
                 f"{archive} is missing. Mount the directory for backups that all machines share. If it is new, "
                 f"create it there with: {shlex.join(['install', *owner, archive])}"
             )
-        if execute("id", name)[0]:  # the id is the same on all machines, since they may share that directory
-            shell = "--shell=/usr/sbin/nologin"
-            run("useradd", "--uid=10001", "--user-group", f"--home-dir={self._project}", shell, name)
         for folder in (f"/var/lib/{name}", *self._plan["folders"]):
             if not Path(folder).is_dir():
                 run("install", *owner, folder)
@@ -287,62 +296,72 @@ class Machine:
         words = shlex.split(found[1]) if found else []
         # With this variable, raft serve only loads the code, as it does before a reload.
         run("env", "RAFT_SERVE_FINGERPRINT={}", self._manage, "raft", "serve", *words, what="loading the new code")
-
-    def _commit(self, wanted: dict[Path, File]) -> None:
-        previous = self._state["undo"].get(str(self._venv))
-        self._files.commit(wanted, deployed=self._run_id, founder=False)
-        if previous is not None:
-            keep = {"original", Path(self._state["venv"]).name, Path(previous).readlink().name}
-            for venv in (self._project / ".venvs").iterdir():
-                if venv.name not in keep:
-                    shutil.rmtree(venv, ignore_errors=True)
+        if not self._state["new_settings"] and (settings := self._accidents.installed_settings()):
+            self._accidents.check_settings(settings, self._state["settings"])
+            self._files.save(new_settings=settings)
 
     @contextmanager
-    def _or_roll_back(self, disturbed: str = "") -> Iterator[None]:
-        """Put the previous release back if the block fails. ``disturbed`` is what the service then needs."""
-        self._disturbed = disturbed
+    def _or_roll_back(self) -> Iterator[None]:
+        """Put the previous release back if the block fails."""
         try:
             yield
         except ERRORS as error:
-            self.say(str(error))
+            self._say(str(error))
             self._roll_back()
             raise SystemExit(1) from error
 
     def _roll_back(self) -> None:
-        undo = self._state["undo"]
-        if self._disturbed and undo.get(str(self._unit), "") is None:
+        undo, disturbed = self._state["undo"], self._state["disturbed"]
+        if disturbed and undo.get(str(self._unit), "") is None:
             return  # there is no previous release, and the cluster may already count on this node
-        if self._state["upgrade"] and self._disturbed:
+        if self._state["upgrade"] and disturbed:
             with suppress(Failure):  # a node that does not run has not switched the protocol
                 if (used := self._service.protocol_in_use()) > self._state["old_protocol"]:
-                    self.say(f"the new files stay, because the old ones lack the cluster's new protocol {used}")
+                    self._say(f"the new files stay, because the old ones lack the cluster's new protocol {used}")
                     return
+        if disturbed == "restart":
             self._systemctl("stop")
+        elif disturbed == "reload":
+            self._leave_service()
         if undo:
-            self.say("putting the previous files back")
+            self._say("putting the previous files back")
             self._files.restore()
             run("systemctl", "daemon-reload")
-        if self._disturbed == "restart" or (self._disturbed == "reload" and not self._reload()):
-            self._systemctl("restart")
-        if self._disturbed:
+        self._return_to_service(restart=False)
+        self._disturb("")
+        if disturbed and self._state["served"]:
             wait(self._plan["answer_seconds"], self._service.why_no_answer)
 
+    def _leave_service(self) -> None:
+        """Finish the requests and tasks, and stop the children. The nodes keep running if they can."""
+        self._say("leaving service")
+        # A running node refuses the processes of another version, and raft serve cannot pause before 0.4.0.
+        if self._state["upgrade"] or execute(self._manage, "raft", "serve", "--pause")[0]:
+            self._service.require_majority_without_me()
+            self._systemctl("stop")
+        else:
+            self._disturb("pause")
+
+    def _return_to_service(self, *, restart: bool) -> None:
+        if restart or self._state["disturbed"] == "restart":
+            self._systemctl("restart")
+        elif self._state["disturbed"]:
+            self._say("reloading")
+            self._disturb("reload")
+            status, output, errors = execute(self._manage, "raft", "serve", "--reload", "--format=json")
+            if status and not ("{" in output and parse_json(output)["needs_restart"]):
+                raise Failure(f"the reload has failed: {errors.rstrip()}")
+            if status:
+                self._service.require_majority_without_me()
+                self._systemctl("restart")
+
     def _systemctl(self, verb: str) -> None:
-        self._disturbed = "restart"
-        self.say("stopping the service" if verb == "stop" else "starting the service")
+        self._disturb("restart")
+        self._say("stopping the service" if verb == "stop" else "starting the service")
         if execute("systemctl", verb, self._name)[0]:
             raise Failure(f"systemctl {verb} {self._name} has failed{self._service.journal()}")
 
-    def _reload(self) -> bool:
-        """Reload the service. Return False if the new code needs a restart instead."""
-        self.say("reloading")
-        before, self._disturbed = self._disturbed, "reload"
-        try:
-            run(self._manage, "raft", "serve", "--reload")
-        except Failure as error:
-            if "the old code keeps running" in str(error):
-                self._disturbed = before
-            if "the new code needs new nodes" not in str(error):
-                raise
-            return False
-        return True
+    def _disturb(self, how: str) -> None:
+        """Record what this deploy has last done to the service: "pause", "reload", "restart", or nothing."""
+        with suppress(OSError):  # a full disk must not keep the service down
+            self._files.save(disturbed=how)

@@ -54,7 +54,7 @@ class Service:
         def problem() -> str | None:
             for cluster in self._clusters():
                 voters = [each for each in cluster["members"] if each["role"] not in ("learner", "newcomer")]
-                away = [each["address"] for each in voters if not each["reachable"] or each["failed"]]
+                away = [each["address"] for each in voters if not _is_healthy(each)]
                 mine = any(each["address"] == cluster["node"] for each in voters)
                 # With one or two voters, every restart pauses the writes, and nobody is there to wait for.
                 if mine and away and len(voters) - len(away) - 1 <= len(voters) // 2:
@@ -74,17 +74,8 @@ class Service:
 
     def wait_until_caught_up(self) -> None:
         """Wait until each node is a full member, and has applied what is committed."""
-
-        def problem() -> str | None:
-            for cluster in self._clusters():
-                roles = [each["role"] for each in cluster["members"] if each["address"] == cluster["node"]]
-                if roles in ([], ["newcomer"]):
-                    return f"{cluster['node']} is not a full member"
-            return None
-
         seconds = self._plan["catch_up_seconds"]
         run(self._manage, "raft", "status", f"--wait={seconds}", timeout=seconds + COMMAND_TIMEOUT_SECONDS)
-        self.expect(seconds, problem)
 
     def wait_until_it_answers(self) -> None:
         """Wait until the web server says that it is ready."""
@@ -120,3 +111,8 @@ class Service:
             return f"the node shows no certificate: {error}"
         in_use = "".join(presented.split()) in "".join(text_of(self._certificate).split())
         return None if in_use else "the node does not use the new certificate"
+
+
+def _is_healthy(member: dict[str, Any]) -> bool:
+    has_reported = member["reachable"] and member["heard"] is not None
+    return has_reported and not any(map(member.get, ("failed", "suspect", "stuck")))

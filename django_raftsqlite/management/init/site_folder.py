@@ -16,7 +16,7 @@ from django.core.management.base import CommandError
 from ...common import files
 from ...common.wording import listed
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
-from .site_plan import BODY_LIMIT, Plan, checked_host
+from .site_plan import BODY_LIMIT, STATIC_URL, Plan, checked_host
 
 RECORD = "site.json"
 """The plan, and a digest of each file as it was written."""
@@ -42,6 +42,7 @@ class SiteFolder:
                 tuple(record.get("domains", ())),
                 int(record.get("body_limit", BODY_LIMIT)),
                 tuple(record.get("beside", ())),
+                record.get("static_url", STATIC_URL),
             )
             self._digests = dict(record["digests"])
         except FileNotFoundError:
@@ -52,6 +53,15 @@ class SiteFolder:
             ) from error
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"{path / RECORD} is not as raft init wrote it: {error!r}") from error
+
+    def settings_module(self) -> str | None:
+        """Return the settings module that the last run gave the machines."""
+        for name in ("member.env", "environment"):  # 0.2.0 wrote the second
+            with suppress(OSError, ValueError):
+                data = (self.path / file_stem(self.plan.hosts[0]) / name).read_bytes() if self.plan else b""
+                if found := re.search(r"(?m)^DJANGO_SETTINGS_MODULE=([\w.]+)", files.text_of(data)):
+                    return found[1]
+        return None
 
     def write(self, plan: Plan, texts: Mapping[str, str]) -> list[str]:
         """Write the texts, and the certificates that are missing. Return a note on each file that was left alone."""
@@ -107,6 +117,8 @@ class SiteFolder:
 
     def _update(self, name: str, text: str) -> str | None:
         path, digest = self.path / name, _digest(text.encode())
+        if name == ".gitignore" and path.exists():  # earlier releases ignored all files, and any may hold a secret
+            return None
         self._make_folder(path.parent)
         written, self._digests[name] = self._digests.get(name), digest
         present = _digest(path.read_bytes()) if path.exists() else None

@@ -24,6 +24,14 @@ STEPS = Path(str(files("django_raftsqlite.management") / "deploy_steps"))
 RAFT_PORT = 7100
 WEB_PORT = 8000
 BODY_LIMIT = 101 * 2**20
+STATIC_URL = "/static/"
+GITIGNORE = """# Commit this directory, except for the secrets. A deploy without them keeps those on the machines.
+*environment*
+*.key*
+*.pem*
+!founder.env
+!member.env
+"""
 RESOLVERS = """
 # Host names are looked up again, so that a machine can move. Remove "resolvers dns" from a server that is not in DNS.
 resolvers dns
@@ -86,12 +94,13 @@ class Plan:
     domains: tuple[str, ...] = ()
     body_limit: int = BODY_LIMIT
     beside: tuple[str, ...] = ()
+    static_url: str = STATIC_URL
 
     def files(self, project: Project, others: Sequence[Plan] = ()) -> dict[str, str]:
         """Return the text of each file, by its path in the output folder. ``others`` are the sites of ``beside``."""
-        servers = (f"    server {with_port(host, WEB_PORT)} max_fails=1 fail_timeout=5s;" for host in self.hosts)
+        servers = [f"    server {with_port(host, WEB_PORT)}" for host in self.hosts]
         found = {
-            ".gitignore": "# This directory has private keys.\n*\n",
+            ".gitignore": GITIGNORE,
             "deploy.sh": _render("deploy.sh", name=self.name, hosts=" ".join(self.hosts), port=str(RAFT_PORT)),
             **{f"{STEPS.name}/{path.name}": path.read_text("utf-8") for path in sorted(STEPS.glob("*.py"))},
             "exclude": _render(
@@ -103,7 +112,10 @@ class Plan:
             "nginx.conf": _render(
                 "nginx.conf",
                 label=self.label,
-                servers="\n".join(servers),
+                servers="\n".join(f"{server} max_fails=1 fail_timeout=5s;" for server in servers),
+                backups="\n".join(f"{server} max_fails=0 backup;" for server in servers),
+                tries=str(len(servers)),
+                static=self.static_url,
                 domains=" ".join(self.domains) or "_",
                 limit=str(self.body_limit),
             ),
@@ -172,14 +184,22 @@ class Plan:
             resolvers=RESOLVERS if " resolvers " in backends else "",
             routes="".join(f"    {line}\n" for other in others for line in other._routes(self.domains)),
             backends=backends,
+            static=self.static_url,
         )
 
     def _backends(self, suffix: str) -> str:
-        servers = (
-            f"    server {file_stem(host)} {with_port(host, WEB_PORT)} check{' resolvers dns' * _is_in_dns(host)}"
+        servers = {
+            file_stem(host): f"{with_port(host, WEB_PORT)}{' resolvers dns' * _is_in_dns(host)}"
             for host in self.hosts
+        }
+        return _render(
+            "haproxy-backends.cfg",
+            suffix=suffix,
+            servers="\n".join(f"    server {name} {servers[name]} check" for name in servers),
+            tracking="\n".join(f"    server {name} {servers[name]} track members{suffix}/{name}" for name in servers),
+            static_retries=str(5 * (len(servers) - 1)),
+            limit=str(self.body_limit),
         )
-        return _render("haproxy-backends.cfg", suffix=suffix, servers="\n".join(servers), limit=str(self.body_limit))
 
     def _routes(self, taken: Sequence[str]) -> Iterator[str]:
         """Yield HAProxy's rules that choose this site by its domains, except for the names that are ``taken``."""
@@ -191,6 +211,7 @@ class Plan:
         if names := " ".join(domain.removeprefix(".") for domain in taken):
             acl += f" !{{ {host} -m str {names} }}"
         yield f"use_backend readers-{self.label} if {acl} METH_GET !{{ nbsrv(members-{self.label}) gt 0 }}"
+        yield f"use_backend static-{self.label} if {acl} METH_GET {{ path_beg {self.static_url} }}"
         yield f"use_backend members-{self.label} if {acl}"
 
 

@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from django.apps import apps
 from django.conf import settings
@@ -25,7 +26,7 @@ from ..arguments import Verbs, add_settings
 from ..context import Context
 from ..init.certificates import require_cryptography
 from ..init.site_folder import NAME, SiteFolder
-from ..init.site_plan import BODY_LIMIT, RAFT_PORT, Plan, Project, checked_host, with_port
+from ..init.site_plan import BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan, Project, checked_host, with_port
 
 
 def add(verbs: Verbs) -> None:
@@ -64,6 +65,7 @@ def run(context: Context) -> None:
     notes = folder.write(plan, plan.files(_project(plan), _other_sites(folder, plan)))
     context.write(
         f"{folder.path} has deploy.sh, the machines' certificates, and a file each for HAProxy and nginx.\n"
+        f"The machines use the settings {_settings_module()}. To choose others, add --settings.\n"
         f"Your own variables go into {folder.path / 'environment'}, and the web server's command is in "
         f"{folder.path / plan.name}.service.\n"
         f"Keep {folder.path / 'authority.key'} private: anyone who has it can create members."
@@ -94,6 +96,11 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
         raise CommandError(
             f"{folder.path} is the project, which goes to all machines: name a directory for the keys alone"
         )
+    if (module := folder.settings_module()) not in (None, _settings_module()) and not context.options.get("settings"):
+        raise CommandError(
+            f"the machines use the settings {module}, but this command runs with {_settings_module()}. Add "
+            f"--settings {module}, or --settings {_settings_module()} to switch the machines."
+        )
     beside = before.beside if before else ()
     if context.options["beside"] is not None:
         beside = tuple(
@@ -102,7 +109,8 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
     directory = folder.path.resolve().name
     label = re.sub(r"[^A-Za-z0-9]", "_", name if directory in ("machines", name) else f"{name}_{directory}")
     domains = tuple(host.lower() for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host))
-    return Plan(name, archive, hosts, label, domains, _body_limit(), beside)
+    static = re.fullmatch(r"(?!/media/$)(/[A-Za-z0-9_.~-]+)+/", urlsplit(settings.STATIC_URL or "").path)
+    return Plan(name, archive, hosts, label, domains, _body_limit(), beside, static[0] if static else STATIC_URL)
 
 
 def _body_limit() -> int:
@@ -187,6 +195,8 @@ def _within_project(name: str | Path) -> Path | None:
 
 
 def _warnings(plan: Plan) -> Iterator[str]:
+    if settings.DEBUG:
+        yield f"{_settings_module()} has DEBUG = True here. deploy.sh stops if that is so on the machines, too."
     if len(plan.hosts) < 3:
         yield "With fewer than three machines, the site cannot write while any of them is down."
     if not validate_host("localhost", settings.ALLOWED_HOSTS):

@@ -209,7 +209,7 @@ def test_a_deploy_copies_no_other_key_no_database_and_no_upload(tmp_path: Path) 
         init("10.9.0.1", "10.9.0.2", "--dir", "[staging] site")
     (tmp_path / "ssh").write_text(
         f"""#!/bin/sh
-        case $* in *"-m deploy_steps"*) exit 9 ;; *"rsync --server"*) ;; *) exit 0 ;; esac
+        case $* in *"-m deploy_steps"*) exit 9 ;; *"rsync --server"*) ;; *) echo locked; exit 0 ;; esac
         exec $(echo "$*" | sed 's|.*rsync --server|rsync --server|; s|/var/lib/shop-deploy|{machine}|')
         """
     )

@@ -1,36 +1,64 @@
 #!/bin/sh
 # Deploys the project in the current directory to the machines of {{name}}, or to those that are named.
-#   deploy.sh [--no-migrate] [--no-start] [HOST ...]
-# deploy_steps/ carries out each step on the machine, and puts the previous files back if the step fails.
+#   [DEPLOY_USER=ubuntu] deploy.sh [--no-migrate] [--no-start] [--secrets] [--debug] [--no-static] [--ignored-files] [HOST ...]
+# deploy_steps/ carries out each step on a machine. If a step fails, all machines get their previous files back.
 set -euf
-here=$(dirname "$0") stage=/var/lib/{{name}}-deploy run=$(date +%s).$$
+here=$(dirname "$0") stage=/var/lib/{{name}}-deploy run=$(date +%s).$$ user=${DEPLOY_USER:-root} sudo=''
+[ "$user" = root ] || sudo='sudo -n -H'
 ssh='ssh -o ConnectTimeout=20 -o ServerAliveInterval=15'
 all='{{hosts}}'
-hosts='' running='' stopped='' new='' prepared='' migrate=first start=start
+hosts='' serving='' idle='' stopped='' new='' prepared='' changed='' flags='' others='' id='' number=0 migrate=first start=start
 
 die() { echo "deploy.sh: $*" >&2; exit 1; }
-on() { target=$1; shift; $ssh "root@$target" "$@" </dev/null; }
-step() { target=$1; shift; on "$target" "cd $stage/shared && python3 -BEs -m deploy_steps $run" "$@"; }
+count() { echo $#; }
+among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
+as_root() { target=$1; shift; $ssh "$user@$target" "$sudo sh -c '$*'"; }
+on() { as_root "$@" </dev/null; }
+step() { target=$1; shift; on "$target" "cd $stage/shared && python3 -BEs -m deploy_steps $target $run" "$@"; }
 address() { case $1 in *:*) echo "[$1]" ;; *) echo "$1" ;; esac; }
-copy() { rsync -e "$ssh" --recursive --links --perms --times --checksum --delete --delete-excluded "$@"; }
+copy() { rsync -e "$ssh" --rsync-path="$sudo rsync" --recursive --links --perms --times --checksum --delete --delete-excluded "$@"; }
+# A load balancer needs some seconds to notice that a machine is back. That matters if no third one serves.
+settle() { [ "$(count $serving $idle)" = 1 ] || [ "$(count $serving)" -gt 2 ] || sleep 6; }
+
+# Locks a machine until this script ends, or is silent for a minute. Sets $state, $its_number and $its_id.
+lock() {
+  mkfifo "$work/$1"
+  { while [ -d "$work" ] && kill -0 $$ && echo alive; do sleep 1; done | as_root "$1" "
+      install -d -m 0700 $stage && cd $stage && exec 9>deploying || exit
+      flock -w 5 9 && flock -w 1800 lock sh -c \"echo $run >owner\" || { echo busy; exit; }
+      echo locked \$(cat /etc/{{name}}/release)
+      while [ \"\$(timeout 60 head -n 1)\" ]; do :; done"
+  } >"$work/$1" 2>"$work/$1.errors" &
+  while read -r state its_number its_id && ! among "$state" 'locked busy'; do :; done <"$work/$1"
+}
 
 # The owner's patterns, and then the directory of any site, any virtualenv, and private keys.
 excluded() {
-  cat "$here/exclude"; echo
+  tr '\000' '\001' <"$here/exclude" | LC_ALL=C awk -v file="$here/exclude" '
+    function refuse(why) { print file ", line " NR ": " why | "cat >&2"; exit 1 }
+    /\001/ { refuse("save the file as UTF-8") }
+    { sub(/^\357\273\277/, ""); sub(/^[ \t]+/, ""); sub(/[ \t\r]+$/, ""); sub(/^\.\//, "/") }
+    /^[^#;].*[ \t]#/ { refuse("move the comment to a line of its own") }
+    /^!/ { refuse("to copy a file anyway, write \"+ /its/path\" at the top") }
+    /^["\047]/ { refuse("write the pattern without quotes") }
+    { print }'
   {
     find . -name site.json -exec grep -l '"digests"' {} + -o -name pyvenv.cfg -print | sed 's|/[^/]*$||'
     find . -name '*.pem' -type f -exec grep -l 'PRIVATE KEY-----' {} + || :
   } | sed -n 's/[[*?\\]/?/g; s|^\./|/|p'
 }
 
-report() {
+finish() {
   status=$?
+  for host in $changed; do settle; step "$host" undo || :; done
   for host in $all; do
-    case " $prepared " in
-      *" $host "*) step "$host" report || echo "$host: cannot be reached, so its state is unknown" ;;
-      *) echo "$host: was not changed" ;;
-    esac
+    if among "$host" "$prepared"; then
+      step "$host" report || echo "$host: cannot be reached, so its state is unknown"
+    else
+      echo "$host: was not changed"
+    fi
   done
+  rm -r "$work"
   [ $status = 0 ] || die "the deploy has failed. Migrations that were applied stay applied."
 }
 
@@ -38,35 +66,72 @@ for word; do
   case $word in
     --no-migrate) migrate=never ;;
     --no-start) migrate=never start=install ;;
-    *) case " $all " in *" $word "*) hosts="$hosts $word" ;; *) die "$word is not one of $all" ;; esac ;;
+    --secrets | --debug | --no-static | --ignored-files) flags="$flags $word" ;;
+    *) among "$word" "$all" || die "$word is not one of $all"; among "$word" "$hosts" || hosts="$hosts $word" ;;
   esac
 done
 named=$hosts hosts=${hosts:-$all}
 for file in manage.py requirements.txt; do [ -f $file ] || die "there is no $file here: run this in the project"; done
 [ -f "$here/exclude" ] || die "$here/exclude is missing: run raft init again"
-trap report EXIT
+work=$(mktemp -d)
+trap finish EXIT
 trap 'exit 1' HUP INT TERM
+
+mkdir "$work/shared"
+cp -RL "$here/deploy_steps" "$here/{{name}}.service" "$work/shared"
+[ ! -e "$here/environment" ] || cp "$here/environment" "$work/shared"
+excluded >"$work/shared/exclude"
+git ls-files -z --others --ignored --exclude-standard -- '*.py' >"$work/shared/ignored" 2>/dev/null ||
+  [ ! -e .git ] || echo "git does not work here, so files that it ignores are shipped unchecked."
+
+# Machines that are not named are locked too, if they can be reached, and say which release they have.
+for host in $all; do
+  lock "$host"
+  [ "$state" != busy ] || die "another deploy is at work on $host. Try again when it has ended."
+  if ! among "$host" "$hosts"; then
+    others="$others $its_id"
+  elif [ "$state" != locked ]; then
+    die "cannot work as $user on $host: $(cat "$work/$host.errors"). If that machine is down, name the others."
+  fi
+  [ "${its_number:-0}" -le "$number" ] || number=$its_number
+done
 
 # Nothing that runs is changed until every machine has the files, and has installed the requirements beside the old ones.
 for host in $hosts; do
   echo "$host: copying"
-  remote=root@$(address "$host"):$stage
-  on "$host" "install -d -m 0700 $stage && echo $run >$stage/run"
-  excluded | copy --exclude-from=- ./ "$remote/project"
+  remote=$user@$(address "$host"):$stage
+  copy --exclude-from="$work/shared/exclude" ./ "$remote/project"
   copy "$here/$(echo "$host" | tr : -)/" "$remote/own"
-  copy "$here/deploy_steps" "$here/environment" "$here/{{name}}.service" "$remote/shared/"
-  found=$(step "$host" prepare)
+  copy "$work/shared/" "$remote/shared"
+  found=$(step "$host" prepare "$number" $flags)
+  set -- $(echo "$found" | tail -n 1)
+  [ "${id:=$1}" = "$1" ] || die "$host would get another release than$prepared. Either files have changed here meanwhile,
+or a machine has missed a change of the variables, and needs a checkout that has $here/environment."
   prepared="$prepared $host"
-  case $found in
-    *running*) running="$running $host" ;;
-    *new*) stopped="$stopped $host" new="$new $host" ;;
+  case $2 in
+    serving) serving="$serving $host" ;;
+    running) idle="$idle $host" ;;
+    new) stopped="$stopped $host" new="$new $host" ;;
     *) stopped="$stopped $host" ;;
   esac
-  case $migrate/$found in first/*upgrade*) migrate=last ;; esac
+  [ "$migrate/${3:-}" != first/upgrade ] || migrate=last
 done
 
-[ $start = start ] || [ -z "$running" ] || die "--no-start needs stopped machines, but the service runs on$running"
-for host in $running; do
+# A deploy to a majority gets a new number, which stops the machines that have missed it. A trial on fewer does not.
+same=$hosts different=''
+for each in $others; do if [ "$each" = "$id" ]; then same="$same $each"; else different=$each; fi; done
+[ -z "$different" ] || same=$hosts
+if [ $((2 * $(count $same))) -gt "$(count $all)" ]; then
+  number=$((number + 1))
+elif [ -n "$different" ]; then
+  echo "This is release $id, but other machines keep $different, which has other files or variables."
+fi
+
+[ $start = start ] || [ -z "$idle$serving" ] || die "--no-start needs stopped machines, but the service runs on$idle$serving"
+[ "$(count $serving)/$(count $idle $others)" != 1/0 ] || echo "Only$serving serves, so the site will pause while its code changes."
+for host in $idle $serving; do
+  [ -z "$changed" ] || settle
+  changed="$host $changed"
   step "$host" update $migrate
   [ $migrate != first ] || migrate=never
 done
@@ -80,17 +145,22 @@ elif [ -n "$new" ]; then
     if on "$host" {{name}}-manage raft status >/dev/null 2>&1; then member=$host; break; fi
   done
   [ -n "$member" ] || die "there is no leader to admit$new. Start the other machines, or name none for a new site."
-  for host in $new; do on "$member" {{name}}-manage raft add "'$(address "$host"):{{port}}'"; done
+  for host in $new; do on "$member" {{name}}-manage raft add "\"$(address "$host"):{{port}}\""; done
 fi
 for host in $stopped; do
+  changed="$host $changed"
   step "$host" $start $role
   [ $role = member ] || role=founder
 done
-[ $start = start ] || exit 0
+[ $start = start ] || stopped=''
 for host in $stopped; do
   step "$host" finish $migrate
   [ $migrate != first ] || migrate=never
 done
+
+changed='' failed=''
+for host in $hosts; do step "$host" commit "$number" || failed="$failed $host"; done
+[ -z "$failed" ] || die "the release could not be recorded on$failed. Deploy again."
 
 if [ $migrate = last ] && [ -z "$named" ]; then
   step "${all%% *}" migrate

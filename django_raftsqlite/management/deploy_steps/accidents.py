@@ -1,0 +1,119 @@
+"""Refuses a release that was probably not meant for the site. Only what is new on this machine counts."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from .commands import STAGE, Failure, execute, parse_json, run
+from .files import digest_of, lines_of, text_of
+from .release import Release
+from .variables import parse, unquote
+
+SETTINGS = """
+import json, os, runpy, django.core.management
+from django.conf import settings as s
+def show(*_):
+    root = os.path.relpath(s.STATIC_ROOT) if s.STATIC_ROOT else ".."
+    root = None if root.startswith("..") else root
+    print(json.dumps({"module": s.SETTINGS_MODULE, "debug": bool(s.DEBUG), "static": root}))
+django.core.management.execute_from_command_line = show
+runpy.run_path("manage.py", run_name="__main__")
+"""
+"""Prints some settings as manage.py finds them. It loads no application, and so opens no database."""
+
+
+class Accidents:
+    """The checks of a staged release. Each raises Failure, unless ``state["flags"]`` has the flag that it names."""
+
+    def __init__(self, release: Release, state: dict[str, Any], user: str) -> None:
+        self._release, self._state, self._user = release, state, user
+
+    def check_secrets(self) -> None:
+        """Refuse to drop a variable, and to bring back a value, key or certificate that a deploy has replaced."""
+        old, new = self._state["secrets"], self._release.secrets()
+        harm = [f"drop {name}" for name in old if name not in new and not name.endswith((".pem", ".key"))]
+        harm += [f"bring back an earlier {name}" for name in new if new[name] in self._state.get("retired", ())]
+        if harm:
+            self._refuse("--secrets", f"this checkout would {', '.join(harm)}. Get a current copy of the secrets")
+
+    def ignored_files(self) -> list[str]:
+        """Return the shipped Python files that git ignores, unless ``exclude`` asks for them."""
+        names = os.fsdecode((STAGE / "shared/ignored").read_bytes()).split("\0")
+        asked = lines_of(text_of(STAGE / "shared/exclude"))
+        return [name for name in names if (STAGE / "project" / name).is_file() and f"+ /{name}" not in asked]
+
+    def check_ignored_files(self) -> None:
+        """Refuse to add, change or delete a Python file that git ignores, such as local_settings.py."""
+        staged, installed = STAGE / "project", self._release.project
+        names = [
+            *self.ignored_files(),
+            *(name for name in self._state.get("ignored", ()) if not (staged / name).exists()),
+        ]
+        if changed := ", ".join(
+            [name for name in names if digest_of(staged / name) != digest_of(installed / name)][:10]
+        ):
+            problem = f"git ignores {changed}, which this deploy would add, change or delete"
+            self._refuse("--ignored-files", f"{problem}. Commit such a file, or name a new one in the file exclude")
+
+    def check_unit(self) -> None:
+        """Refuse a new line of the unit that systemd would skip, or whose comment would become part of its value."""
+        unit, installed = self._release.staged_unit, lines_of(text_of(self._release.unit))
+        text = text_of(unit)
+        unit.write_text(text, "utf-8", "surrogateescape")
+        said = execute("systemd-analyze", "verify", unit)[2] if shutil.which("systemd-analyze") else ""
+        problems = dict(re.findall(rf"(?mi)^{re.escape(str(unit))}:(\d+): (.*ignoring)", said))
+        for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+            has_comment = re.match(r"[^#;].*\s#", re.sub(r"""(["']).*?\1""", "_", line))
+            problem = "move the comment to a line of its own" if has_comment else problems.get(str(number))
+            if problem and line not in installed:
+                raise Failure(f"{unit.name}, line {number}: {problem}")
+
+    def check_settings(self, new: dict[str, Any], old: dict[str, Any]) -> None:
+        """Refuse DEBUG, and static files that were not collected. ``old`` has the installed release's settings."""
+        if new["debug"] and not old.get("debug"):
+            problem = f"{new['module']} has DEBUG = True, which shows visitors your code and settings"
+            self._refuse("--debug", f"{problem}. Turn it off, or choose another module with raft init --settings")
+        if new["static"] and (missing := self._uncollected(new["static"], is_new=new["static"] != old.get("static"))):
+            self._refuse("--no-static", f"STATIC_ROOT, {new['static']}, lacks {missing}. Run manage.py collectstatic")
+
+    def _uncollected(self, root: str, *, is_new: bool) -> str | None:
+        staged, project, installed = STAGE / "project", self._release.project, self._state["files"]
+        if not any(path.is_file() for path in (staged / root).rglob("[!.]*")):
+            return "all files" if is_new or any(name.startswith(f"{project / root}/") for name in installed) else None
+        for folder in (each for each in staged.rglob("static") if each.with_name("__init__.py").exists()):
+            for path in folder.rglob("[!.]*.*[!~]"):
+                copy = staged / root / path.relative_to(folder)
+                is_added = installed and str(project / path.relative_to(staged)) not in installed
+                if is_added and not any(copy.parent.glob(f"{glob.escape(copy.stem)}.*")):
+                    return str(path.relative_to(folder))
+        return None
+
+    def staged_settings(self) -> dict[str, Any]:
+        """Return the new release's settings, or nothing if they do not load outside the project's directory."""
+        with TemporaryDirectory(dir=self._release.project / ".venvs") as folder:  # the user cannot read the stage
+            run("cp", "--archive", "--reflink=auto", f"{STAGE}/project/.", folder)
+            run("chown", "--recursive", self._user, folder)
+            return self._settings(Path(folder), Path(self._state["venv"]), self._release.variables())
+
+    def installed_settings(self) -> dict[str, Any]:
+        """Return the settings in the project's directory, or nothing if they do not load."""
+        project = self._release.project
+        return self._settings(project, project / "venv", parse(text_of(self._release.environment)))
+
+    def _settings(self, folder: Path, venv: Path, variables: dict[str, str]) -> dict[str, Any]:
+        env = {"PATH": os.environ["PATH"], **{name: unquote(value) for name, value in variables.items()}}
+        user = ["setpriv", f"--reuid={self._user}", f"--regid={self._user}", "--init-groups"]
+        with suppress(ValueError):
+            return dict(parse_json(execute(*user, venv / "bin/python", "-Bc", SETTINGS, cwd=folder, env=env)[1]))
+        return {}
+
+    def _refuse(self, flag: str, problem: str) -> None:
+        if flag not in self._state["flags"]:
+            raise Failure(f"{problem}. To deploy it anyway, add {flag}.")
