@@ -1,4 +1,4 @@
-"""One process's view of the cache: what it reads, and what it has sent that its node has not applied yet."""
+"""One process's view of the cache: the node's table, plus the process's writes that are not applied yet."""
 
 from __future__ import annotations
 
@@ -31,26 +31,27 @@ from .upkeep import Upkeep
 logger = logging.getLogger("django_raftsqlite.cache")
 
 PAUSE_SECONDS = 1.0
-"""Seconds until what was dropped is tried again."""
+"""Seconds between two attempts to delete the keys of dropped writes."""
 STARTUP_SECONDS = 5.0
-"""Seconds that a new group of one may take until it uses the newest protocol."""
+"""Seconds that a new standalone node may take to switch to the newest protocol."""
 MOST_OWED = 10_000
-"""Keys that are hidden one by one because the group does not know yet that they are gone."""
+"""The most keys of dropped writes that are hidden individually. Beyond that, their whole space is hidden."""
 MAX_WAIT_SECONDS = 10.0
-"""Seconds that a thread waits for another one that computes a value, or for the answer to what was sent before."""
+"""Seconds that a thread waits for another thread to compute a value, or for the result of an earlier write."""
 NOTED_AT_ONCE = 100
-"""Reads that are counted together."""
+"""The number of hits or misses that are reported to the metrics together."""
 FOLLOW_INTERVAL_MS = 250
-"""Milliseconds between two looks at the node's clock."""
+"""Milliseconds between two readings of the node's clock."""
 LOG_INTERVAL_MS = 10_000
 """Milliseconds between two lines in the log about dropped writes."""
 KEYS_AT_ONCE = 1000
 
 
 class Change(NamedTuple):
-    """What this process did last to a key: ``stored`` is None where it is gone. See :meth:`ProcessCache.end`.
+    """This process's latest write to a key.
 
-    ``awaited``: its author is still waiting, so other writes may come first.
+    ``stored`` is None for a deletion, and ``ends`` comes from :meth:`ProcessCache.end`. ``awaited`` means that the
+    author is still waiting, so other writes may come first.
     """
 
     stored: Stored | None
@@ -62,7 +63,7 @@ GONE = Change(None)
 
 
 class Sent(NamedTuple):
-    """A write that was handed over."""
+    """A queued write."""
 
     changes: Mapping[Key, Change]
     statements: Sequence[Asked]
@@ -70,12 +71,14 @@ class Sent(NamedTuple):
 
 
 class ProcessCache:
-    """What all threads of a process know of one cache.
+    """The state of one cache that all threads of a process share.
 
-    ``_changes`` has what was sent and is not applied yet, so that the process reads what it wrote, and what it could
-    not send. Those keys are *owed*: they are hidden until the group has deleted them, which a thread keeps asking for
-    until :meth:`close`. Any thread may look into ``_changes``; ``_lock`` is for changes, in the order in which they
-    are handed over, and is never held while the group is waited for.
+    ``_changes`` holds the writes that are not applied yet, so that the process reads its own writes. It also holds
+    the keys of dropped writes. Those keys are *owed*: they are hidden until the cluster has deleted them, which a
+    thread retries until :meth:`close`.
+
+    Any thread may read ``_changes``. ``_lock`` keeps its updates in the order of the queue, and is never held while
+    waiting for the cluster.
     """
 
     def __init__(self, alias: str, store: Store) -> None:
@@ -109,7 +112,7 @@ class ProcessCache:
                 raise
 
     def close(self) -> None:
-        """End the thread, and leave what is still owed to another process of this machine."""
+        """End the thread, and leave pending deletions to another process of this machine."""
         self._closed = True
         self._wake.set()
         with self._lock:
@@ -122,7 +125,7 @@ class ProcessCache:
     # ---- reads
 
     def get(self, space: str, key: str, *, lasting: bool = False) -> Stored | None:
-        """Return what is kept, or None. What is ``lasting`` was waited for, and is never hidden."""
+        """Return the stored value, or None. Writes of ``lasting`` entries are awaited, so those are never hidden."""
         joined = self._written_by_caller(space, key) if self._joined else None
         if self._changes and not lasting and joined is None:
             change = self._changed(space, key)
@@ -136,7 +139,7 @@ class ProcessCache:
         return stored if expires is None or expires > self.now() else None
 
     def get_many(self, space: str, keys: Iterable[str]) -> dict[str, Stored]:
-        """Return what is kept of these keys."""
+        """Return the stored values of those keys that exist."""
         found: dict[str, Stored] = {}
         left: list[str] = []
         joined = self._joined_transaction() if self._joined else None
@@ -158,7 +161,7 @@ class ProcessCache:
         return found
 
     def milliseconds_left(self, space: str, key: str) -> float:
-        """How long an entry still lives: 0 if there is none, infinite if it has no end."""
+        """Return an entry's remaining lifetime: 0 if it does not exist, and infinity if it never expires."""
         joined = self._written_by_caller(space, key)
         change = None if joined else self._changed(space, key)
         if change is not None:
@@ -170,7 +173,7 @@ class ProcessCache:
         return inf if expires is None else max(expires - self.now(), 0)
 
     def candidates(self, space: str, glob: str) -> Iterator[str]:
-        """Yield each key that fits an SQLite pattern and may have an entry."""
+        """Yield each key that matches a SQLite GLOB and may have an entry."""
         joined = self._joined_transaction()
         written = [key for where, key in (joined.keys if joined else ()) if where == space and key]
         pending = {key for key in (*self.pending(space), *written) if apsw.strglob(glob, key) == 0}
@@ -188,13 +191,13 @@ class ProcessCache:
             return [key for (where, key), change in changes if where == space and key and change.stored is not None]
 
     def end(self, milliseconds: int | None) -> float:
-        """Return when a timeout is over, for a :class:`Change`."""
+        """Return the expiry time of a :class:`Change` with this timeout."""
         return inf if milliseconds is None else self._elapsed() + milliseconds
 
     def differs(self, space: str, key: str) -> bool:
-        """Whether the group may have something else for a key than this process reads, and keep it.
+        """Return whether the cluster's value for a key may differ from the value that this process reads.
 
-        Then a write must not build on what is there.
+        If so, a write must not depend on the cluster's value.
         """
         return (space, key) in self._changes or (space, None) in self._changes
 
@@ -208,7 +211,7 @@ class ProcessCache:
 
     @contextmanager
     def computing(self, space: str, key: str) -> Iterator[None]:
-        """Around the work on a value: while another thread is at it, this waits."""
+        """Mark a key's value as being computed. If another thread is computing it, wait for that thread first."""
         done, thread = threading.Event(), threading.get_ident()
         other, whose = self._computing.setdefault((space, key), (done, thread))
         if other is done:
@@ -305,7 +308,7 @@ class ProcessCache:
         joined.transaction.on_rollback(repeat)
 
     def send(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
-        """Hand a write over, and wait only if the queue is full. Never raises; None where it was dropped."""
+        """Queue a write, and wait only if the queue is full. Return None if the write was dropped. Never raises."""
         trouble: object = "its cluster does not respond"
         if not self._outage.lasts():
             try:
@@ -347,10 +350,10 @@ class ProcessCache:
     def execute(
         self, statements: Sequence[Asked], *, after: Sequence[Key] = (), marked: bool = True
     ) -> list[Result] | None:
-        """Write, and return the results; None while the group takes none yet. Raises a statement's error.
+        """Write, and return the results, or None if the cluster's protocol has no cache. Raises a statement's error.
 
-        ``after``: not before the group knows what this process has sent about these keys. If that was dropped, the
-        group has an old value, which nobody is to add to. ``marked``: the write raises the marks.
+        The write first waits for this process's earlier writes to the keys in ``after``: if one was dropped, the
+        cluster has a stale value, which must not be incremented. With ``marked``, the write raises the marks.
         """
         for key in after:
             if key in self._changes and self._prepare():
@@ -398,7 +401,7 @@ class ProcessCache:
         return Sent(changes, statements, answers)
 
     def _settle(self, key: Key) -> None:
-        """Return when the group knows what was sent about a key. Raises Unavailable."""
+        """Wait until the cluster has this process's earlier write to a key. Raises Unavailable."""
         for _ in range(2):  # the earlier write may be dropped, and its key must then be deleted
             if key in self._owed and not self._delete_dropped():
                 break
@@ -412,7 +415,7 @@ class ProcessCache:
         )
 
     def _prepare(self) -> bool:
-        """Whether the group takes writes. The first one makes the table."""
+        """Return whether the cluster's protocol has the cache, and create the tables before the first write."""
         deadline = uptime() + STARTUP_SECONDS * 1000
         while not self._ready:
             missing = [table for table in (ENTRIES, MARKS) if not self.store.look(table.lookup, ())]
@@ -427,12 +430,12 @@ class ProcessCache:
         return True
 
     def _settled(self, changes: Mapping[Key, Change], answers: futures.Future[list[Answer]]) -> None:
-        """What was sent is applied on this node, or never will be."""
+        """Handle the outcome of a queued write, which this node has applied or never will."""
         error = _error_of(answers)
         if error is None:
             self._applied(changes)
         else:
-            if ENTRIES.is_missing(error):  # the group was restored, say
+            if ENTRIES.is_missing(error):  # the cluster was restored, say
                 self._ready = False
             self._drop(changes, error)
 
@@ -450,7 +453,7 @@ class ProcessCache:
     # ---- writes that were dropped
 
     def _drop(self, changes: Mapping[Key, Change], why: object) -> None:
-        """Hide these keys: what the group has of them is older than what was to be written."""
+        """Hide the keys of a dropped write, because the cluster's values are stale."""
         with self._lock:
             dropped = [key for key, change in changes.items() if self._changes.get(key) is change]
             for key in dropped:
@@ -486,7 +489,7 @@ class ProcessCache:
 
     @outlives_shortages
     def _retry_deletions(self) -> None:
-        """Keep deleting what this process owes, and what processes that have ended owed."""
+        """Retry pending deletions, including those of ended processes, until the cache is closed."""
         while not self._closed and self.store.folder is not None:
             adopt_orphans(self.store.folder, self._adopt)
             if self._owed and not self._closed:
