@@ -21,7 +21,7 @@ from .table import AFTER, NEWEST, TABLE, Kind, Row
 logger = logging.getLogger("django_raftsqlite.channels")
 
 PAUSE_SECONDS = 0.002
-"""Seconds between two looks at the table, however much is written."""
+"""The least seconds between two reads of the table."""
 SWEEP_INTERVAL_SECONDS = 1.0
 """Seconds between two sweeps, and for which a queue counts as being read."""
 BURST = 10
@@ -92,7 +92,7 @@ class Inbox:
         return f"{self._outbox.prefix}!" in channel
 
     def open(self, channel: str) -> None:
-        """Receive what is sent to a new channel from now on."""
+        """Start receiving the messages of a new channel."""
         self.catch_up(start=True)
         with self._mutex:
             self._queue(channel)
@@ -247,7 +247,7 @@ class Inbox:
                     return
 
     def _sweep(self, now: float) -> bool:
-        """Free what has expired or is unused. Return whether the thread is still needed."""
+        """Remove expired and unused queues and memberships. Return whether the thread is still needed."""
         with self._mutex:
             for channel, queue in list(self._queues.items()):
                 queue.expire(now)
