@@ -36,7 +36,7 @@ class Supervisor:
 
     A program that ends is started again after a delay that doubles (0.5 s up to 8 s) while it ends early. A new
     leader is announced. :meth:`roll` restarts one program after the other, the leader's last, each only when the
-    one before is back, so that a group of three never has two nodes away on account of this.
+    one before is back, so that a cluster of three never has two nodes away on account of this.
     The programs in ``afterwards`` are run once, one after the other, as soon as there is a leader; then ``done`` is
     announced. When one fails, those after it are not run.
 
@@ -76,12 +76,12 @@ class Supervisor:
         self._children.wake()
 
     def roll(self) -> None:
-        """Restart the children one after the other; during a roll: once more afterwards."""
+        """Restart the children one at a time. A call during a rolling restart schedules another one."""
         self._roll_asked = True
         self._children.wake()
 
     def run(self) -> int:
-        """Returns 0 after :meth:`stop`, 1 when every child has ended and none is restarted."""
+        """Supervise the children. Return 0 after :meth:`stop`, or 1 if all have ended and none is restarted."""
         self._watch.start()
         try:
             for program in self._programs.values():
@@ -203,7 +203,7 @@ class _Roll:
         self.remaining, self.active, self.current = names, True, None
 
     def choose(self, leader: str | None) -> str | None:
-        """The next one, the leader only when nobody else is left; None at the end of the roll."""
+        """Return the next node to restart, with the leader last, or None when all are done."""
         if not self.remaining:
             self.abandon()
             return None
@@ -216,7 +216,7 @@ class _Roll:
 
 
 class _Watch:
-    """A thread that asks every node how it is; the newest answers, for the supervisor's thread."""
+    """A thread that polls every node, and keeps the newest reports for the supervisor's thread."""
 
     def __init__(self, names: Sequence[str], probe: Callable[[str], Report | None], poll: float) -> None:
         self._names, self._probe, self._poll = names, probe, poll
