@@ -1,4 +1,4 @@
-"""The exceptions that applications catch: the driver's own operational errors as classes of Django.
+"""The exceptions that applications catch: the driver's operational errors as subclasses of Django's.
 
 ::
 
@@ -96,11 +96,11 @@ DJANGO_CLASS: dict[type[BaseException], type[OperationalError]] = {
     exceptions.LockLost: LockLost,
     exceptions.HostLost: HostLost,
 }
-"""The driver's class (PEP 249) to the one that reaches the application."""
+"""Maps each of the driver's classes to the class that reaches the application."""
 
 
 class ErrorWrapper(DatabaseErrorWrapper):
-    """Django's translation of driver errors, which would flatten ours to a bare OperationalError."""
+    """Translates the driver's errors as Django does, but keeps our subclasses of OperationalError."""
 
     wrapper: Any
 

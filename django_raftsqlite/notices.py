@@ -1,6 +1,6 @@
-"""``notify("orders", {"id": 5})`` in one process, ``for notice in listen("orders")`` in any other of the group.
+"""Notifications between the processes of a cluster: :func:`notify` and :func:`listen`.
 
-Notices are rows of an ordinary table, so they are committed, replicated and restored as all others are.
+Notices are rows of an ordinary table, so they are committed, replicated and restored like other rows.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ LARGEST = 64 * 1024
 PAGE = 100
 PATIENCE = 5.0
 PAUSE = 0.005
-"""Seconds between two looks, however much is written."""
+"""The least seconds between two reads of the table."""
 
 _TABLE = OwnTable(
     "raftsqlite_notices",
@@ -183,7 +183,7 @@ class Listener:
 
 
 class _Place(NamedTuple):
-    """A notice's number, and the history of the database in which it is that one's."""
+    """A notice's number, and the database lineage in which that number is valid."""
 
     lineage: bytes
     number: int
@@ -225,10 +225,10 @@ def _read_newest(connection: SQLiteConnection) -> _Place:
 
 
 class Notifier:
-    """Wakes those who listen in this process when there may be a notice for them.
+    """Wakes this process's listeners when there may be a new notice.
 
-    Its thread waits for log entries, looks for a newer notice at most every :data:`PAUSE` seconds, and ends when
-    nobody has listened for a while. ``wakeups`` counts them; ``_changed`` guards what the threads share.
+    Its thread waits for log entries, checks for a newer notice at most every :data:`PAUSE` seconds, and ends after a
+    while without listeners. ``wakeups`` counts the wake-ups, and ``_changed`` guards the shared state.
     """
 
     def __init__(self, using: str) -> None:

@@ -1,4 +1,4 @@
-"""One verdict on all groups of a project, for ``raft status`` and the admin's page.
+"""One verdict on all clusters of a project, for ``raft status`` and the admin's page.
 
 During an upgrade, the status of a node may lack the newer keys.
 """
@@ -40,7 +40,7 @@ OLD_READER = 60.0
 LARGE_WAL = 64 * 1024 * 1024
 DRILL_AGE = 7 * 86400.0
 ABORT_SHOWN = 86400.0
-"""Seconds for which a write that the group aborted is mentioned."""
+"""Seconds for which a write that the cluster aborted is mentioned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """``summary`` is one line about all groups. ``findings`` has those of each alias, the grave ones first."""
+    """``summary`` is one line about all clusters. ``findings`` has those of each alias, the grave ones first."""
 
     summary: str
     grave: bool
@@ -63,7 +63,7 @@ class Verdict:
 def judge(
     groups: Mapping[str, NodeStatus | str], now: float | None = None, known: Mapping[str, list[Finding]] | None = None
 ) -> Verdict:
-    """Judge the groups by their status, or by the error of a node that does not answer.
+    """Judge the clusters by their status, or by the error of a node that does not answer.
 
     ``now`` is Unix time, and ``known`` has the caller's own findings for each alias.
     """
@@ -125,7 +125,7 @@ def _of_releases(status: NodeStatus) -> Iterator[Finding]:
 
 
 def _of_machines(alias: str, status: NodeStatus, follows: str, first: NodeStatus) -> Iterator[Finding]:
-    """Name the machines that are in only one of the two groups, by their addresses in the first group."""
+    """Name the machines that are in only one of the two clusters, by their addresses in the first cluster."""
     offset = port_offset(alias)
     ours = {shifted(member["address"], -offset) for member in status["members"]}
     theirs = {member["address"] for member in first["members"]}
