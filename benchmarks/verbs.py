@@ -21,7 +21,7 @@ from ledger.services import transfer
 from django_raftsqlite import batches, concurrent, reads
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 ACCOUNTS = 64
 EVENTS = 2000

@@ -35,6 +35,7 @@ from .introspection import DatabaseIntrospection
 from .node.api import NodeConfig
 from .node.registry import open_node
 from .operations import DatabaseOperations
+from .retrying import check_statement
 from .schema import DatabaseSchemaEditor
 from .sqlite import forking
 from .validation import DatabaseValidation
@@ -117,6 +118,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             committed=usage.committed,
             slow_statement=configuration.slow_statement,
         )
+        connection.read_committed = configuration.read_committed
         # What passed a TestCase's transaction would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
         setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]
@@ -254,12 +256,13 @@ class CursorWrapper(dbapi.Cursor):
     """
 
     def execute(self, query: str, params: Any = None) -> CursorWrapper:
+        check_statement(self.connection, query, params)
         super().execute(*driver_style(query, params))
         return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> CursorWrapper:
         # A generator may be given: the first parameters are looked at and put back.
-        remaining = iter(param_list)
+        remaining = (check_statement(self.connection, query, params) for params in param_list)
         first = next(remaining, None)
         if first is None:
             super().executemany(_qmark(query), ())

@@ -16,6 +16,7 @@ from django.utils.timezone import get_current_timezone
 from .dbapi.types import adapt
 from .sqlite.entry import SQLiteValue
 from .sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from .sqlite.sql.selects import locking_options
 
 __all__ = ["DatabaseOperations"]
 
@@ -41,13 +42,12 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         self,
         nowait: bool = False,
         skip_locked: bool = False,
-        of: Sequence[Any] = (),  # noqa: ARG002 - the lease is for all tables,
-        no_key: bool = False,  # noqa: ARG002 - and for all columns
+        of: Sequence[Any] = (),
+        no_key: bool = False,
     ) -> str:
-        """A comment by which the driver knows that the SELECT takes the write lease; SQLite has no such clause."""
-        if nowait:
-            return FOR_UPDATE_NOWAIT
-        return FOR_UPDATE_SKIP_LOCKED if skip_locked else FOR_UPDATE
+        """Return the comments that tell the driver what a SELECT locks, since SQLite has no such clause."""
+        marker = FOR_UPDATE_NOWAIT if nowait else FOR_UPDATE_SKIP_LOCKED if skip_locked else FOR_UPDATE
+        return marker + locking_options(of, no_key=no_key)
 
     def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
         # Django asks SQLite's QUOTE(), with DEBUG on after every statement: here that would be one more read of the

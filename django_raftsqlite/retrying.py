@@ -20,6 +20,7 @@ from django.utils.asyncio import async_unsafe
 from .errors import TransactionConflict
 from .exceptions import CommitOutcomeUnknown
 from .gateway.connections import in_test_transaction
+from .gateway.retried_ids import RetriedIds
 
 __all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Attempt", "Errors", "note_commit", "retry"]
 
@@ -39,7 +40,10 @@ class Attempt:
     Invariant: an attempt in which something was committed is never repeated, since that would commit it twice.
     """
 
-    def __init__(self, owner: retry, number: int, entered: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, owner: retry, number: int, entered: Callable[[], None] = lambda: None, ids: RetriedIds | None = None
+    ) -> None:
+        self._ids = ids or RetriedIds()
         self.number = number
         self.failed = False
         self.committed = False
@@ -65,8 +69,9 @@ class Attempt:
                 "no write outside of it, into each retry()."
             )
             return False
-        if self.number >= self._owner.attempts:
+        if self.number >= self._owner.attempts or self._ids.refused:
             return False
+        self._ids.attempt_failed()
         self.failed = True
         return True
 
@@ -113,9 +118,10 @@ class retry:
         return self._attempts()
 
     def _attempts(self) -> Iterator[Attempt]:
+        ids = RetriedIds()
         for number in range(1, self.attempts + 1):
             # Looked at again: the attempt itself may stand within the block that it should repeat.
-            attempt = Attempt(self, number, self._refuse_within_a_transaction)
+            attempt = Attempt(self, number, self._refuse_within_a_transaction, ids)
             yield attempt
             if not attempt.failed:
                 return
@@ -124,8 +130,9 @@ class retry:
     async def __aiter__(self) -> AsyncIterator[Attempt]:
         # The connection of asynchronous code is that of the thread which sync_to_async() uses.
         await sync_to_async(self._refuse_within_a_transaction)()
+        ids = RetriedIds()
         for number in range(1, self.attempts + 1):
-            attempt = Attempt(self, number)
+            attempt = Attempt(self, number, ids=ids)
             yield attempt
             if not attempt.failed:
                 return
@@ -181,6 +188,15 @@ def note_commit() -> None:
     while attempt is not None:
         attempt.committed = True
         attempt = attempt.outer
+
+
+def check_statement(connection: Any, sql: str, parameters: Any) -> Any:
+    """Return the parameters, or refuse a statement with an id that a failed attempt has lost to another row."""
+    attempt = _current.get()
+    while attempt is not None:
+        attempt._ids.check(connection, sql, parameters)
+        attempt = attempt.outer
+    return parameters
 
 
 def _pause(number: int) -> float:

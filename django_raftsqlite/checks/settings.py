@@ -216,8 +216,8 @@ def _atomic_requests(alias: str, settings_dict: Mapping[str, Any], configuration
             f'DATABASES["{alias}"] has ATOMIC_REQUESTS and OPTIONS["transaction_mode"] = '
             f'"{configuration.transaction_mode}": every request, even one that only reads, waits for the cluster\'s '
             "write lease and holds it until the request ends.",
-            hint='Leave "transaction_mode" out, or set it to "CONCURRENT": a transaction then takes the lease at its '
-            "first write. Or set ATOMIC_REQUESTS to False and use atomic() in the views that write.",
+            hint='Replace "transaction_mode" by "isolation_level": "read committed", which locks rows as PostgreSQL '
+            "does. In any other mode, a request can fail with a conflict after it has taken a payment.",
             id="raftsqlite.W008",
         )
 
@@ -272,7 +272,8 @@ def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Mess
             f'DATABASES["{first}"] and DATABASES["{second}"] have the same NAME, {other.name}, and different '
             "OPTIONS: they share one node, which takes the OPTIONS of whichever alias is used first.",
             hint="Give different databases different NAMEs. For one database with two read levels, keep all "
-            'other options equal ("reads", "max_staleness", "transaction_mode" and "init_command" may differ).',
+            'other options equal ("reads", "max_staleness", "isolation_level", "transaction_mode" and '
+            '"init_command" may differ).',
             id="raftsqlite.E010",
         )
     else:

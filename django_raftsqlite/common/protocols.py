@@ -67,3 +67,5 @@ SHARED_CLOCK_SINCE = 4
 # Version 5
 TABLE_DIGESTS_SINCE = 5
 """A transaction whose changed rows cannot be recorded may carry a digest of whole tables."""
+ROW_LOCKS_SINCE = 5
+"""A transaction can publish row locks, and a direct write that could meet one is not executed."""

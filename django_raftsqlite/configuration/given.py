@@ -25,6 +25,7 @@ OPTIONS = (
     "max_staleness",
     "timeout",
     "lease_timeout",
+    "isolation_level",
     "transaction_mode",
     "slow_statement",
     "init_command",
@@ -43,7 +44,7 @@ OPTIONS = (
     "host",
 )
 _SQLITE3_OPTIONS = frozenset(
-    {"check_same_thread", "detect_types", "isolation_level", "uri", "factory", "cached_statements", "autocommit"}
+    {"check_same_thread", "detect_types", "uri", "factory", "cached_statements", "autocommit"}
 )
 
 

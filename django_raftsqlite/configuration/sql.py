@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import TYPE_CHECKING, cast
 
 from django.core.exceptions import ImproperlyConfigured
@@ -17,13 +18,30 @@ if TYPE_CHECKING:
     from ..sqlite.determinism.functions import FunctionRegistry
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
+ISOLATION_LEVELS = ("serializable", "read committed")
 
 
-def read_level(given: Given) -> Level:
+def read_isolation_level(given: Given) -> str:
+    """Return one of ISOLATION_LEVELS. The option may also be a member of psycopg's ``IsolationLevel``."""
+    value = given.option("isolation_level")
+    level = value.name if isinstance(value, Enum) else "serializable" if value is None else str(value)
+    level = " ".join(level.replace("_", " ").lower().split())
+    if level in ISOLATION_LEVELS:
+        return level
+    given.problem(
+        "E007",
+        "isolation_level",
+        f"is {value!r}.{suggest(level, ISOLATION_LEVELS)}",
+        'Write "serializable", which is the default, or "read committed".',
+    )
+    return "serializable"
+
+
+def read_level(given: Given, default: Level = "local") -> Level:
     """Return the read level outside of any ``with reads(...)``."""
     value = given.option("reads")
     if value is None:
-        return "local"
+        return default
     if value not in LEVELS:
         given.problem("E007", "reads", f"is {value!r}.{suggest(value, LEVELS)}", f"Write one of {listed(LEVELS)}.")
         return "local"

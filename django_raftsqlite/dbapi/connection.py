@@ -21,6 +21,7 @@ from .executor import Executor
 from .freshness import Freshness
 from .reading import Readers
 from .slow import WatchedExecutor
+from .transaction import Transaction
 
 _Cursor = TypeVar("_Cursor", bound=Cursor)
 _Result = TypeVar("_Result")
@@ -52,7 +53,8 @@ class Connection:
     has written, although such a read always sees the newest state. ``transaction_mode`` is the mode of transactions
     that begin implicitly (see ``isolation_level``). ``committed`` is called after each write that was, or may have
     been, committed. The callback runs in the committing thread, under the lock, and must not raise. Statements that
-    take longer than ``slow_statement`` (seconds) are logged.
+    take longer than ``slow_statement`` (seconds) are logged. A connection whose owner has a deadline and retries
+    conflicts is not ``patient``: it waits for a row lock only up to ``timeout``.
     """
 
     def __init__(
@@ -65,6 +67,7 @@ class Connection:
         isolation_level: str | None = None,
         committed: Callable[[], None] | None = None,
         slow_statement: float | None = None,
+        patient: bool = True,
     ) -> None:
         self.node = node
         self.row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
@@ -76,6 +79,7 @@ class Connection:
             reads=reads,
             transaction_mode=transaction_mode,
             committed=committed,
+            patient=patient,
         )
         self.lock = self._readers.lock
         self.unusable: Exception | None = None  # Set late: a half-built object must close nothing.
@@ -183,6 +187,20 @@ class Connection:
     def in_transaction(self) -> bool:
         """Whether a transaction is open. A transaction that a failure rolled back counts as open until ROLLBACK."""
         return self._executor.transaction is not None
+
+    @property
+    def transaction(self) -> Transaction | None:
+        """The open transaction, if any."""
+        return self._executor.transaction
+
+    @property
+    def read_committed(self) -> bool:
+        """Whether the transactions that begin from now on have the isolation level READ COMMITTED."""
+        return self._executor.read_committed
+
+    @read_committed.setter
+    def read_committed(self, value: bool) -> None:
+        self._executor.read_committed = value
 
     @property
     def lost(self) -> bool:

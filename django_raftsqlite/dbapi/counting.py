@@ -14,15 +14,15 @@ class Inserted:
     A rebase of the transaction may assign a different rowid, as long as the application has not read the first one.
     """
 
-    __slots__ = ("_rowid", "_seen")
+    __slots__ = ("_rowid", "seen")
 
     def __init__(self, rowid: int) -> None:
         self._rowid = rowid
-        self._seen = False
+        self.seen = False
 
     def observe(self) -> int:
         """Return the rowid for the application to read. From now on, a rebase that yields a different rowid fails."""
-        self._seen = True
+        self.seen = True
         return self._rowid
 
     def again(self, rowid: int | None) -> bool:
@@ -30,7 +30,7 @@ class Inserted:
 
         Return False if the rerun inserted no row, or if the application has already read a different rowid.
         """
-        if rowid is None or (self._seen and rowid != self._rowid):
+        if rowid is None or (self.seen and rowid != self._rowid):
             return False
         self._rowid = rowid
         return True

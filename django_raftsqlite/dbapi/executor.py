@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -10,7 +11,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.priority import ReadThrottle
-from ..common.protocols import COUNTS_SINCE
+from ..common.protocols import COUNTS_SINCE, ROW_LOCKS_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -21,22 +22,24 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
 )
-from ..node.api import Allowance, LeaseLost, Node
+from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node
 from ..sqlite.determinism.capabilities import c_functions_of_statement
-from ..sqlite.entry import Counts, Fence, Parameters, Result, Statement
+from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
+from ..sqlite.replay.row_locks import may_be_blocked, read_holders
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
 from ..sqlite.sql.direct_writes import Schema
-from ..sqlite.tables import read_protocol
+from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_from, statements, traits
 from .capabilities import refuse_if_members_differ
-from .concurrent import ConcurrentTransaction
+from .cooperative import CooperativeTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
 from .literals import MAX_PARAMETERS, with_literals
+from .read_committed import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
@@ -59,7 +62,12 @@ class Executor:
         reads: Callable[[], Freshness] | None,
         transaction_mode: str | None,
         committed: Callable[[], None] | None = None,
+        patient: bool = True,
     ) -> None:
+        self.read_committed = False
+        self._patient = patient
+        self._has_row_locks = False
+        self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
         self.timeout = timeout
         self.transaction: Transaction | None = None
         self.isolation_level: str | None = None
@@ -91,7 +99,7 @@ class Executor:
             raise
         finally:
             if transaction.over:
-                self.transaction = None
+                self.transaction, self._seen = None, transaction.seen or self._seen
             if transaction.committed:
                 if transaction.defines:
                     self._readers.forget_schema()
@@ -130,7 +138,7 @@ class Executor:
         return _RUN[classified.kind](self, sql, parameters, classified)
 
     def _read_alone(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
-        """Run a read in autocommit mode."""
+        """Run a read on this node's newest state, without a transaction's snapshot."""
         self._read_throttle.give_way()
         self._freshen()
         if reader.open or not self._readers.serves(reader):
@@ -187,7 +195,7 @@ class Executor:
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         if transaction.session is not None or classified.for_update or transaction.immediate:
             self.functions.check_locked_read(sql)
-        if classified.for_update:
+        if classified.for_update and not transaction.takes_locks:
             transaction.lock()
         if classified.skip_locked:
             if transaction.session is None:
@@ -200,6 +208,8 @@ class Executor:
             if self._reads is not None:
                 self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
+        if transaction.takes_locks and transaction.reader is None:
+            return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
     def _read_snapshot(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
@@ -292,15 +302,20 @@ class Executor:
         """
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
-        deadline = monotonic() + self.timeout
+        deadline, near_locks = monotonic() + self.timeout, self.read_committed and self._is_near_locks(sql)
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
             try:
-                if schema.is_direct(sql, classified, parameters):
-                    result = self._send(sql, parameters, classified, pragmas, schema.definitions)
-                else:
+                if not schema.is_direct(sql, classified, parameters):
                     result = self._try(sql, parameters, classified, pragmas)
+                elif near_locks:
+                    result = self._try(self._with_log_time(sql, classified), parameters, classified, pragmas)
+                else:
+                    result = self._send(sql, parameters, classified, pragmas, schema.definitions)
+            except NeedsTrial:
+                near_locks = True
+                continue
             except (LeaseLost, TransactionConflict) as error:
                 self._readers.forget_schema()
                 self.counting.changes = changes
@@ -312,6 +327,19 @@ class Executor:
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()
             return self._written(result, classified, None if result.lastrowid is None else Inserted(result.lastrowid))
+
+    def _is_near_locks(self, sql: str) -> bool:
+        """Return whether a direct write would probably be refused because of row locks, and waste a log entry."""
+        with suppress(apsw.Error):
+            connection = self._readers.idle().connection
+            return bool(holders := read_holders(connection)) and may_be_blocked(connection, holders, sql)
+        return False
+
+    def _with_log_time(self, sql: str, classified: Classified) -> str:
+        """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
+        if "raftsqlite_time" not in classified.functions:
+            return sql
+        return sql.replace("raftsqlite_time()", f"({self._node.log_time(writes=True)})")
 
     def _send(
         self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None
@@ -349,8 +377,7 @@ class Executor:
         if the caller should run the write again.
         """
         allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
-        transaction = Transaction(self._node, self._readers, self.timeout, allowance=allowance, fences=self.fences)
-        self.transaction = transaction
+        transaction = self.transaction = self._new(CooperativeTransaction, allowance=allowance)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:
@@ -455,15 +482,19 @@ class Executor:
         return Answer()
 
     def _begin(self, mode: str = "", *, implicit: bool = False) -> None:
-        common = self._node, self._readers, self.timeout
-        transaction: Transaction
-        if mode.upper() == "CONCURRENT":
-            transaction = ConcurrentTransaction(*common, fences=self.fences, must_stay=self.must_stay)
-        else:
-            immediate = mode.upper() in {"IMMEDIATE", "EXCLUSIVE"}
-            transaction = Transaction(*common, implicit=implicit, immediate=immediate, fences=self.fences)
+        immediate = mode.upper() in {"IMMEDIATE", "EXCLUSIVE"}
+        if self.read_committed and not self._has_row_locks:
+            self._has_row_locks = read_protocol(self._readers.idle().connection) >= ROW_LOCKS_SINCE
+            immediate = immediate or not self._has_row_locks
+        kind = ReadCommittedTransaction if self.read_committed and not immediate else CooperativeTransaction
+        concurrent = not immediate and (self.read_committed or mode.upper() == "CONCURRENT")
+        transaction = self._new(kind, implicit=implicit, immediate=immediate, concurrent=concurrent)
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
         self.transaction = transaction
+
+    def _new(self, kind: type[CooperativeTransaction], **options: Any) -> Transaction:
+        options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
+        return kind(self._node, self._readers, self.timeout, **options)
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
@@ -521,7 +552,13 @@ class Executor:
         counts = self._counts(classified, writes=writes)
         try:
             return transaction.execute(
-                sql, adapted, writes=writes, undone=undone, counts=counts, skip_locked=classified.skip_locked
+                sql,
+                adapted,
+                writes=writes,
+                undone=undone,
+                counts=counts,
+                skip_locked=classified.skip_locked,
+                nowait=classified.nowait,
             )
         except Exception as error:
             if classified.dml:
@@ -530,7 +567,7 @@ class Executor:
             raise
         finally:
             if transaction.over:
-                self.transaction = None
+                self.transaction, self._seen = None, transaction.seen or self._seen
 
     def _explain(self, error: Exception) -> None:
         """Raise NotSupportedError if ``error`` is due to a table, function or collation local to this connection."""
@@ -559,8 +596,33 @@ class Executor:
         return adapt_all(parameters) or None
 
     def _freshen(self) -> None:
-        if self._reads is not None and (freshness := self._reads()) is not LOCAL:
+        if self._seen is not None:
+            seen, self._seen = self._seen, None
+            self._catch_up_with(seen)
+        freshness = LOCAL if self._reads is None else self._reads()
+        if self.transaction is not None and self.transaction.takes_locks and freshness.level != "request":
+            freshness = freshness._replace(level="leader")  # no later check would notice a stale read
+        if freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)
+
+    def _catch_up_with(self, seen: Base) -> None:
+        """Wait for the outcome of the COMMITs that were under way when a transaction saw them on scratch.
+
+        An empty COMMIT queues behind them. In an outage they are not committed, and the read proceeds without them.
+        """
+        applied = read_base(self._readers.idle().connection)
+        if applied.lineage != seen.lineage or applied.version >= seen.version:
+            return
+        deadline = monotonic() + self.timeout
+        with suppress(OperationalError):
+            while (left := deadline - monotonic()) > 0 and not self._node.reach(*seen[:2], timeout=left):
+                with suppress(Moved, LeaseLost):
+                    session = self._node.begin({}, reason="COMMIT", timeout=left)
+                    try:
+                        session.commit([], timeout=left)
+                    finally:
+                        session.rollback()
+                    return
 
     def _open_snapshot(self, transaction: Transaction) -> Reader:
         self._freshen()

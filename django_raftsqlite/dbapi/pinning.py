@@ -1,49 +1,122 @@
-"""Pinning: writing the ids that an INSERT returned into its SQL, so that a rerun returns the same ids."""
+"""Pinning: writing the ids that an INSERT was given into its SQL, so that a rerun gives the same ids."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import lru_cache
-from itertools import pairwise
-from typing import Any, NamedTuple
+import re
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-import apsw
-
-from ..sqlite.entry import Row, Statement
-from ..sqlite.text import Token, located_tokens, quoted, tokens
+from ..sqlite.entry import NewIds, Parameters, Result, Statement
+from ..sqlite.text import Token, folded, located_tokens, quoted
+from .script import Step
 
 _ROWID_NAMES = frozenset({"rowid", "oid", "_rowid_"})
-_KEY = """
-SELECT t.name, c.name, t.sql FROM sqlite_schema AS t, pragma_table_info(t.name) AS c
-WHERE t.type = 'table' AND t.name = ? COLLATE NOCASE AND c.pk
-AND NOT EXISTS (SELECT 1 FROM pragma_index_list(t.name) WHERE origin = 'pk')
-"""
+_ANY_COLUMN = _ROWID_NAMES | {"*"}
+_SHAPE = re.compile(
+    r"INSERT (OR IGNORE )?INTO \S+ \( \) VALUES(?P<rows>[ (),]+)(?P<rest>(ON CONFLICT|RETURNING|;).*|)", re.DOTALL
+)
 
 
 class CannotPin(Exception):
-    """An INSERT may have returned new ids that cannot be reserved."""
+    """An INSERT was given new ids that cannot be reserved."""
 
 
-class Key(NamedTuple):
-    """A table's INTEGER PRIMARY KEY.
+@dataclass(slots=True)
+class _NewRows:
+    """One INSERT that was given ids. ``seen`` means that the application may know them."""
 
-    ``reservable`` is true if the table has AUTOINCREMENT and no ON CONFLICT clause.
+    step: Step
+    seen: bool
+    reserved: bool = False
+
+    @property
+    def known(self) -> bool:
+        return self.seen or (self.step.inserted is not None and self.step.inserted.seen)
+
+
+@dataclass(slots=True)
+class Pins:
+    """The INSERTs whose ids are about to be reserved, with SQL that names the ids. ``complete`` if that is all."""
+
+    inserts: list[tuple[_NewRows, str]] = field(default_factory=list)
+    complete: bool = True
+
+    def highest(self) -> dict[str, int]:
+        """Return the highest id for each table."""
+        return dict(sorted((rows.step.ids[-1].table, rows.step.ids[-1].last) for rows, _ in self.inserts))
+
+    def rewrite(self) -> None:
+        """Give each INSERT its explicit ids. Call this only when the ids are reserved."""
+        for rows, sql in self.inserts:
+            rows.step.statement, rows.reserved = rows.step.statement._replace(sql=sql), True
+
+
+class NewRows:
+    """The INSERTs of one transaction that were given ids, including those that a ROLLBACK TO has undone.
+
+    The application may know an id from the INSERT's own result, or from a later statement that names the table and
+    the column. An INSERT whose ids are unknown to the application gets new ones at each rebase.
     """
 
-    table: str
-    column: str
-    reservable: bool
+    def __init__(self) -> None:
+        self._all: list[_NewRows] = []
+        self._unseen: dict[tuple[str, str], list[_NewRows]] = {}
+
+    def wrote(self, step: Step, result: Result) -> None:
+        """Record a write."""
+        if (ids := result.new_ids) is not None:
+            step.ids.append(ids)
+            self._all.append(rows := _NewRows(step, seen=False))
+            self._unseen.setdefault((ids.table, folded(ids.column)), []).append(rows)
+        self.read(step.statement.sql, result)
+
+    def read(self, sql: str, result: Result) -> None:
+        """Record that the application has got a statement's result."""
+        if self._unseen and result.rows:
+            text = folded(sql)
+            for table, column in list(self._unseen):
+                if _within(table, text) and (_within(column, text) or any(name in text for name in _ANY_COLUMN)):
+                    for rows in self._unseen.pop((table, column)):
+                        rows.seen = True
+
+    def pins(self, *, locked: bool = False) -> Pins:
+        """Return the INSERTs whose ids must be reserved before other writers pass.
+
+        If the new rows are ``locked``, all ids stay as they are. Where they cannot be reserved, the table's counter
+        is left alone, so that the next INSERT of another writer gets a locked id and waits.
+        """
+        inserts, unpinned = [], set()
+        for rows in self._all:
+            step, ids = rows.step, rows.step.ids[-1]
+            try:
+                if not rows.reserved and (locked or rows.known) and (sql := pin(step.statement, ids)):
+                    inserts.append((rows, sql))
+            except CannotPin:
+                if step.pinned is not None and ids.reservable:
+                    inserts.append((rows, step.statement.sql))
+                else:
+                    unpinned.add(ids.table)
+        return Pins([each for each in inserts if each[0].step.ids[-1].table not in unpinned], locked or not unpinned)
+
+    def given(self) -> dict[NewIds, bool]:
+        """Return the automatic ids that the application may know, each with whether it was reserved."""
+        return {
+            ids: rows.reserved and ids is rows.step.ids[-1]
+            for rows in self._all
+            if rows.known and (rows.reserved or _is_automatic(rows.step))
+            for ids in rows.step.ids
+        }
 
 
-class Pin(NamedTuple):
-    """An INSERT rewritten to name its new ids explicitly, so that a rerun inserts the same ids.
+def _within(name: str, sql: str) -> bool:
+    return name in sql or '"' in name
 
-    Other writers cannot get those ids once the AUTOINCREMENT counter of ``table`` is raised to ``highest``.
-    """
 
-    sql: str
-    table: str
-    highest: int
+def _is_automatic(step: Step) -> bool:
+    try:
+        return pin(step.statement, step.ids[-1]) is not None
+    except CannotPin:
+        return True
 
 
 class _Value(NamedTuple):
@@ -54,64 +127,42 @@ class _Value(NamedTuple):
     parameters_before: int
 
 
-class _Insert(NamedTuple):
-    """The parts of ``INSERT INTO table (columns) VALUES (...), ... RETURNING columns``."""
+def pin(statement: Statement, ids: NewIds) -> str | None:
+    """Return the SQL of an INSERT with its ``ids`` written into it, or None if the INSERT already names its ids.
 
-    table: str
-    columns: list[_Value]
-    rows: list[list[_Value]]
-    returned: list[str]
-
-
-def read_key(connection: apsw.Connection, table: str) -> Key | None:
-    """Return the column that is an alias for the table's rowid, or None if there is none."""
-    rows: Any = connection.execute(_KEY, (table,)).fetchall()
-    return next((Key(name, column, _is_reservable(sql)) for name, column, sql in rows), None)
-
-
-@lru_cache(maxsize=256)
-def _is_reservable(definition: str) -> bool:
-    words = [token.text.upper() for token in tokens(definition) if token.kind == "word"]
-    return "AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words)
-
-
-def pin(statement: Statement, rows: Sequence[Row], key_of: Callable[[str], Key | None]) -> Pin | None:
-    """Rewrite an INSERT that returned ``rows`` to use explicit ids. Return None if the rows contain no new id.
-
-    Only a simple INSERT ... VALUES ... RETURNING is supported; raise CannotPin otherwise, or if the ids cannot be
-    reserved. OR REPLACE and upserts are excluded for safety. If another transaction took the same id, a rerun would
-    overwrite that row and still give the same result, so the conflict would go unnoticed.
+    Each row of VALUES uses up one id, even if it is ignored or updates another row. Raise CannotPin for other forms
+    of INSERT, and if the ids cannot be reserved.
     """
-    insert = _parse(statement.sql)
-    key = key_of(insert.table)
-    if not _ROWID_NAMES.isdisjoint(insert.returned) or len(rows) != len(insert.rows):
-        raise CannotPin
-    if key is None or (column := key.column.lower()) not in insert.returned:
-        return None
-    names = [value.tokens[0].name.lower() for value in insert.columns]
-    given = [row[names.index(column)] for row in insert.rows] if column in names else []
+    column = folded(ids.column)
+    columns, *rows = _parse(statement.sql, {column, *_ROWID_NAMES})
+    names = [folded(value.tokens[0].name) for value in columns]
+    given = [row[names.index(column)] for row in rows] if column in names else []
     if given and all(_is_explicit(value, statement) for value in given):
         return None
-    if not key.reservable or not _ROWID_NAMES.isdisjoint(names) or any(_text(value) != "NULL" for value in given):
+    automatic = _ROWID_NAMES.isdisjoint(names) and all(_text(value) == "NULL" for value in given)
+    if not (automatic and ids.reservable) or ids.last - ids.first + 1 != len(rows):
         raise CannotPin
-    ids: list[Any] = sorted(row[insert.returned.index(column)] for row in rows)
     if given:
-        edits = [(value.start, len("NULL"), str(each)) for value, each in zip(given, ids, strict=True)]
+        edits = [(value.start, len("NULL"), str(each)) for each, value in enumerate(given, ids.first)]
     else:
-        edits = [(insert.columns[0].start, 0, f"{quoted(key.column)}, ")]
-        edits += [(row[0].start, 0, f"{each}, ") for row, each in zip(insert.rows, ids, strict=True)]
-    return Pin(_edited(statement.sql, edits), key.table, ids[-1])
+        edits = [(columns[0].start, 0, f"{quoted(ids.column)}, ")]
+        edits += [(row[0].start, 0, f"{each}, ") for each, row in enumerate(rows, ids.first)]
+    return _edited(statement.sql, edits)
 
 
-def reservation(table: str, highest: int) -> list[tuple[str, tuple[str, int]]]:
+def reservation(table: str, highest: int) -> list[tuple[str, Parameters]]:
     """Return the statements that raise a table's AUTOINCREMENT counter to ``highest``.
 
     Two statements are needed because ``sqlite_sequence`` has no key, and initially no row for the table.
     """
-    absent = "NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE name = ?1)"
+    named = "name = ?1 COLLATE NOCASE"
+    absent = f"type = 'table' AND {named} AND NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE {named})"
     return [
-        ("UPDATE sqlite_sequence SET seq = max(seq, ?2) WHERE name = ?1", (table, highest)),
-        (f"INSERT INTO sqlite_sequence (name, seq) SELECT ?1, ?2 WHERE {absent}", (table, highest)),
+        (f"UPDATE sqlite_sequence SET seq = max(seq, ?2) WHERE {named}", (table, highest)),
+        (
+            f"INSERT INTO sqlite_sequence (name, seq) SELECT name, ?2 FROM sqlite_schema WHERE {absent}",
+            (table, highest),
+        ),
     ]
 
 
@@ -136,8 +187,12 @@ def _edited(sql: str, edits: list[tuple[int, int, str]]) -> str:
     return "".join([*parts, sql[done:]])
 
 
-def _parse(sql: str) -> _Insert:
-    """Parse a simple INSERT that SQLite has already accepted. Raise CannotPin for any other form of statement."""
+def _parse(sql: str, key: set[str]) -> list[list[_Value]]:
+    """Return the columns and then the rows of an INSERT ... VALUES that SQLite has accepted. Raise CannotPin.
+
+    OR REPLACE and an upsert on the id, whose names are ``key``, are refused. If another row took the same id, a rerun
+    would overwrite that row and still give the same result.
+    """
     outer: list[Token] = []
     lists: list[list[_Value]] = []
     depth = parameters = 0
@@ -157,20 +212,12 @@ def _parse(sql: str) -> _Insert:
         depth += token.text == "("
         parameters += token.text == "?"
         before = token
-    words = [token.text.upper() for token in outer]
-    shape = ["(", ")", "VALUES", *(["(", ")", ","] * (len(lists) - 1))[:-1], "RETURNING"]
-    if words[:2] != ["INSERT", "INTO"] or len(lists) < 2 or words[3 : 3 + len(shape)] != shape:
+    shape = _SHAPE.fullmatch(" ".join(token.text.upper() if token.kind != "quoted" else "_" for token in outer))
+    if shape is None or (upserts := shape["rest"].count("ON CONFLICT")) > 1 or "CONFLICT DO UPDATE" in shape["rest"]:
         raise CannotPin
-    return _Insert(outer[2].name, lists[0], lists[1:], _names(outer[3 + len(shape) :]))
-
-
-def _names(clause: list[Token]) -> list[str]:
-    """Return the columns of a RETURNING clause in lower case. Raise CannotPin if an item is not a column name."""
-    names = []
-    for token, following in pairwise([*(each for each in clause if each.text != ";"), Token("other", ",")]):
-        is_name = token.kind in {"word", "quoted"}
-        if is_name and following.text == ",":
-            names.append(token.name.lower())
-        elif not (is_name and following.text == ".") and token.text not in {",", "."}:
-            raise CannotPin
-    return names
+    count = 1 + shape["rows"].count("(")
+    if upserts and any(
+        folded(value.tokens[0].name) in key for target in lists[count : count + 1] for value in target
+    ):
+        raise CannotPin
+    return lists[:count]

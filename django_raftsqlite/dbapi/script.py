@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..exceptions import TransactionConflict
 from ..node.api import WriteSession
-from ..sqlite.entry import Result, Row, Statement, new_packer, result_digest
+from ..sqlite.entry import NewIds, Pinned, Result, Row, RowLock, Statement, new_packer, result_digest
 from ..sqlite.errors import StatementError, convert_error
+from ..sqlite.text import traits
 from .counting import Inserted
 
 LIMIT = 64 * 1024 * 1024
@@ -96,25 +99,40 @@ class Read:
         return answer
 
 
+@dataclass(slots=True, eq=False)
 class Step:
-    """One write in a script: the statement with the digest of its result, and the inserted rowid, if any."""
+    """One write in a script, or a read that locks rows. ``statement.expect`` is the digest of the result.
 
-    __slots__ = ("inserted", "statement")
+    - ``inserted`` is the inserted rowid. ``ids`` holds the ids of the new rows, for each run that gave other ones.
+    - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for ``defer_foreign_keys`` and the like.
+    - ``sent`` says whether COMMIT sends the statement.
+    - ``locks``, ``digest`` and ``pinned`` are the statement's footprint, in a transaction that takes row locks.
+    """
 
-    def __init__(self, statement: Statement, inserted: Inserted | None) -> None:
-        self.statement = statement
-        self.inserted = inserted
+    statement: Statement
+    inserted: Inserted | None = None
+    ids: list[NewIds] = field(default_factory=list)
+    undone: bool = True
+    sent: bool = True
+    locks: Sequence[RowLock] = ()
+    digest: bytes = b""
+    pinned: Sequence[Pinned] | None = None
 
     def same(self, outcome: Result | StatementError) -> bool:
-        """Return whether a rerun of the write gave the same outcome as the original run.
+        """Return whether a rerun of the statement gave the same outcome as the original run.
 
         The inserted rowid may differ if the application has not read it yet. The new rowid then replaces the old one.
         """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
-        if self.inserted is None:
-            return outcome.lastrowid is None and result_digest(0, outcome) == self.statement.expect
-        return result_digest(0, outcome) == self.statement.expect and self.inserted.again(outcome.lastrowid)
+        if result_digest(0, outcome) != self.statement.expect:
+            return False
+        if self.digest:
+            return outcome.footprint is not None and outcome.footprint.digest == self.digest
+        same = outcome.lastrowid is None if self.inserted is None else self.inserted.again(outcome.lastrowid)
+        if same and outcome.new_ids is not None and self.ids[-1:] != [outcome.new_ids]:
+            self.ids.append(outcome.new_ids)
+        return same
 
 
 class Script:
@@ -123,25 +141,20 @@ class Script:
     A rollback to a savepoint removes no item, because an error within the savepoint may have decided the
     application's next step. The script lives in the process that runs the transaction, and so survives the exit of
     the host process. :data:`LIMIT` bounds the memory: a larger script is discarded, and the transaction can no longer
-    be rebased.
+    be rebased. ``failed`` is the SQL whose result differed in a rebase.
     """
 
     def __init__(self) -> None:
         self._items: list[Read | Step] = []
         self._bytes = 0
+        self.failed = ""
         self._unrepeatable: tuple[str, str] | None = None
 
     def read(self, statement: Statement) -> Read:
         """Append a read to the script, and return the new item, in which the caller then records the result."""
         read = Read(statement, keep=len(self._items) < KEPT_READS)
-        self._add(read)
+        self.add(read)
         return read
-
-    def step(self, statement: Statement, inserted: Inserted | None) -> Step:
-        """Append a write to the script, and return the new item. ``statement.expect`` is the digest of the result."""
-        step = Step(statement, inserted)
-        self._add(step)
-        return step
 
     @property
     def repeatable(self) -> bool:
@@ -152,22 +165,25 @@ class Script:
         """Mark the script as unrepeatable, because ``sql`` cannot be run again on another connection."""
         self._unrepeatable = self._unrepeatable or (sql, why)
 
-    def check(self, session: WriteSession) -> None:
-        """Run the whole script again on ``session``, and compare the results.
+    def check(self, session: WriteSession, *, reads: bool = True) -> None:
+        """Run the script again on ``session``, and compare the results. Without ``reads``, plain reads are skipped.
 
         Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable. The
         session may raise Moved, LeaseLost or HostLost.
         """
         if self._unrepeatable is not None:
             raise _conflict(*self._unrepeatable)
-        for start in range(0, len(self._items), _TOGETHER):
-            items = self._items[start : start + _TOGETHER]
+        chosen = self._items if reads else [item for item in self._items if not _is_query(item)]
+        for start in range(0, len(chosen), _TOGETHER):
+            items = chosen[start : start + _TOGETHER]
             outcomes = session.repeat([item.statement for item in items])
             for place, item in enumerate(items):
                 if place >= len(outcomes) or not item.same(outcomes[place]):
+                    self.failed = item.statement.sql
                     raise _conflict(item.statement.sql, "would now give a different result")
 
-    def _add(self, item: Read | Step) -> None:
+    def add(self, item: Read | Step) -> None:
+        """Append an item to the script."""
         if self._unrepeatable is not None:
             return
         self._bytes += _size(item.statement)
@@ -178,6 +194,10 @@ class Script:
             )
             return
         self._items.append(item)
+
+
+def _is_query(item: Read | Step) -> bool:
+    return isinstance(item, Read) and traits(item.statement.sql).verb not in {"SAVEPOINT", "RELEASE", "ROLLBACK"}
 
 
 def _size(statement: Statement) -> int:

@@ -29,6 +29,7 @@ _NODE_WAITS = {
     "read_barrier": "asking the leader",
     "limit_staleness": "asking the leader",
     "reach": "waiting for newer writes",
+    "wait_for_entry": "waiting for a row lock",
 }
 _SESSION_WAITS = {"commit": "replicating"}
 

@@ -6,6 +6,7 @@ import os
 import secrets
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
@@ -14,28 +15,19 @@ import apsw
 
 from ..common.clock import monotonic
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict
-from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, WriteSession
+from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.tables import read_base
 from ..sqlite.text import quoted
 from .counting import Inserted
 from .errors import from_statement, operational
+from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
 
 _STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before one repeats.
 _LARGEST_SEED = 2**63 - 1
-
-
-class NetWrite(NamedTuple):
-    """A write that COMMIT will send to the cluster, unless a ROLLBACK TO removes the write first.
-
-    ``undone`` says whether ROLLBACK TO undoes the statement. It is false for a pragma such as ``defer_foreign_keys``.
-    """
-
-    statement: Statement
-    undone: bool
 
 
 class Savepoint(NamedTuple):
@@ -45,7 +37,7 @@ class Savepoint(NamedTuple):
     mark: int
 
 
-class Transaction:
+class Transaction(ABC):
     """One transaction of one Connection, used under the Connection's lock.
 
     A transaction starts *empty*, may then hold a read *snapshot* (``reader`` is set, and ``base`` identifies the
@@ -64,8 +56,11 @@ class Transaction:
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``immediate``
     means that the first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how long
     the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The functions in
-    ``at_end`` are called after the commit or rollback, and must not raise.
+    ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state on which a
+    statement ran on scratch, and ``new_rows`` has the ids that the transaction was given.
     """
+
+    takes_locks = False
 
     def __init__(
         self,
@@ -102,8 +97,12 @@ class Transaction:
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
-        self._reason = ""
-        self._net: list[NetWrite] = []
+        self._reason = self._latest = ""
+        self._net: list[Step] = []
+        self._script_base: Base | None = None  # the state on which the whole script last gave its results
+        self._row_deadline = inf  # when the current statement gives up waiting for row locks
+        self.seen: Base | None = None
+        self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
         if immediate:
             self.lock()
@@ -229,7 +228,7 @@ class Transaction:
         if self.session is not None:
             return
         self._readers.drain()
-        self._pragmas, self._reason = dict(pragmas), reason
+        self._pragmas, self._reason, self._latest = dict(pragmas), reason, reason
         deadline = monotonic() + self._timeout
         if unless_empty is None:
             session = self._begin(deadline, nowait=nowait)
@@ -251,6 +250,7 @@ class Transaction:
                 self._lose(error)
             raise
         self.session = session
+        self._script_base = self.seen = session.base
         for place, savepoint in enumerate(self._savepoints):
             self._savepoints[place] = savepoint._replace(mark=len(self._net))
         self._close_snapshot()
@@ -299,7 +299,7 @@ class Transaction:
 
     def _open_savepoints(self, session: WriteSession, deadline: float) -> WriteSession:
         try:
-            session.repeat([_savepoint(savepoint.name) for savepoint in self._savepoints])
+            session.repeat([savepoint_statement(savepoint.name) for savepoint in self._savepoints])
         except (Moved, LeaseLost, HostLost) as error:
             return self._run_again(session, deadline, error)
         return session
@@ -314,25 +314,37 @@ class Transaction:
         self._node.note("rebases")
         while True:
             try:
-                if isinstance(cause, Moved):
+                if isinstance(cause, RowLocked):
+                    self._wait_for_row(session, cause)
+                    deadline = monotonic() + self._timeout
+                if type(cause) is Moved:
                     session.resume()
                 elif cause is not None:
                     session.rollback()
                     session = self._begin(deadline)
                 self._check_lineage(session.base)
-                self._script.check(session)
+                self.seen = session.base
+                self._check_script(session)
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
-                if monotonic() < deadline:
+                if monotonic() < deadline or isinstance(error, RowLocked):
                     continue
                 session.rollback()
                 raise _not_in_time(error) from error
             except BaseException as error:
                 session.rollback()
-                if isinstance(error, LeaseTimeout):
+                if isinstance(error, LeaseTimeout) and monotonic() < self._row_deadline:
                     raise _not_in_time(error) from error
                 raise
+            self._script_base = session.base
             return session
+
+    @abstractmethod
+    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        """End the turn, and wait until the statement that met a row lock should run again."""
+
+    def _check_script(self, session: WriteSession) -> None:
+        self._script.check(session)
 
     def _check_lineage(self, base: Base) -> None:
         """Raise TransactionConflict if the database was restored while the transaction was open.
@@ -367,31 +379,24 @@ class Transaction:
         undone: bool = True,
         counts: Counts | None = None,
         skip_locked: bool = False,
+        nowait: bool = False,
     ) -> Result:
         """Run a statement on the write session, and record the statement in the script.
 
         Raise PEP 249's exceptions. ``inserted`` is set to the new rowid, if any. A failure may roll back the whole
         transaction. With ``skip_locked``, an empty result is not recorded, so a rebase may find rows without a
-        conflict.
+        conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
-        result: Result | None = None
-        error: StatementError | None = None
+        self._latest, self._row_deadline, self.inserted = sql, inf, None
         try:
-            result = self._run(statement)
-        except StatementError as raised:
-            error = raised
-        expected = statement._replace(expect=result_digest(error.applied_code if error else 0, result))
-        rowid = None if result is None else result.lastrowid
-        self.inserted = None if rowid is None else Inserted(rowid)
-        if writes:
-            self._wrote(self._script.step(expected, self.inserted), result)
-            if error is None or error.keeps:
-                self._net.append(NetWrite(expected, undone))
-        elif not skip_locked or result is None or result.rows:
-            self._script.read(statement).end(result, error)
-        if result is None:
-            assert error is not None
+            result = self._run(statement, nowait=nowait)
+        except StatementError as error:
+            if writes:
+                expected = statement._replace(expect=result_digest(error.applied_code, None))
+                self._record_write(Step(expected, undone=undone), error)
+            else:
+                self._record_read(statement, error)
             assert self.session is not None
             failure = from_statement(error)
             if error.code & 0xFF == apsw.SQLITE_INTERRUPT:
@@ -399,12 +404,30 @@ class Transaction:
             elif not self.session.in_transaction:
                 self._end()
             raise failure from error
+        if result.lastrowid is not None:
+            self.inserted = Inserted(result.lastrowid)
+        if writes:
+            expected = statement._replace(expect=result_digest(0, result))
+            self._record_write(Step(expected, self.inserted, undone=undone), result)
+        elif result.rows or not skip_locked:
+            self._record_read(statement, result)
         return result
 
-    def _wrote(self, step: Step, result: Result | None) -> None:
-        """Do nothing. Subclasses override this hook, which is called for each write that is added to the script."""
+    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
+        self._script.add(step)
+        if isinstance(outcome, Result):
+            self.new_rows.wrote(step, outcome)
+        if isinstance(outcome, Result) or outcome.keeps:
+            self._net.append(step)
 
-    def _run(self, statement: Statement) -> Result:
+    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
+        if isinstance(outcome, Result):
+            self.new_rows.read(statement.sql, outcome)
+            self._script.read(statement).end(outcome, None)
+        else:
+            self._script.read(statement).end(None, outcome)
+
+    def _run(self, statement: Statement, *, nowait: bool) -> Result:
         while True:
             assert self.session is not None
             try:
@@ -412,6 +435,8 @@ class Transaction:
             except StatementError:
                 raise
             except (Moved, LeaseLost, HostLost) as error:
+                if nowait and isinstance(error, RowLocked):
+                    raise LeaseTimeout(f"database is locked (NOWAIT): a row is locked by {error.by}") from None
                 self._rebase(error)
             except BaseException as error:
                 # After an interruption (KeyboardInterrupt, a timeout's signal), the statement may or may not have
@@ -472,10 +497,11 @@ class Transaction:
     def commit(self) -> None:
         """Run COMMIT. This ends the transaction, unless a deferred foreign key violation raises IntegrityError."""
         self.check()
-        changed = any(write.undone for write in self._net)
+        self._latest, self._row_deadline = "COMMIT", inf
+        changed = any(step.undone and step.sent for step in self._net)
         try:
             if changed or not self._saw_the_newest():
-                self._commit([write.statement for write in self._net])
+                self._commit()
                 self.committed = changed
         except StatementError as error:
             if self.session is None or not self.session.in_transaction:
@@ -502,18 +528,25 @@ class Transaction:
             return False
         return self.session.base == read_base(self._readers.idle().connection)
 
-    def _commit(self, statements: list[Statement]) -> None:
+    def _commit(self) -> None:
         deadline = monotonic() + self._timeout
         while True:
             assert self.session is not None
             try:
-                self.session.commit(statements, timeout=self._timeout, fences=self._fences)
+                self._send_commit(self.session, [step.statement for step in self._net if step.sent])
             except (Moved, LeaseLost, HostLost) as error:
-                if monotonic() >= deadline:
+                if monotonic() >= deadline and not isinstance(error, RowLocked):
                     raise _not_in_time(error) from error
                 self._rebase(error)
+                if monotonic() < self._row_deadline < inf:  # a wait for a row has a limit of its own
+                    deadline = monotonic() + self._timeout
             else:
+                self.seen = None
                 return
+
+    @abstractmethod
+    def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
+        """Commit the transaction's writes."""
 
     def rollback(self) -> None:
         """Run ROLLBACK, which always succeeds."""
@@ -553,6 +586,8 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
     while True:
         try:
             (outcome,) = session.repeat([select])
+        except RowLocked:
+            return False
         except Moved:
             if monotonic() >= deadline:
                 raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
@@ -561,7 +596,8 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
             return isinstance(outcome, Result) and not outcome.rows
 
 
-def _savepoint(name: str) -> Statement:
+def savepoint_statement(name: str) -> Statement:
+    """Return the statement that opens a savepoint."""
     return Statement(f"SAVEPOINT {quoted(name)}", None, *moment())
 
 

@@ -215,7 +215,7 @@ class Gateway:
 
     def connect(self, timeout: float) -> Connection:
         """Open a PEP 249 connection, for example for :func:`.batches.run_together`. The caller must close it."""
-        return Connection(self._node, timeout=timeout)
+        return Connection(self._node, timeout=timeout, patient=False)
 
     # ---- locks
 

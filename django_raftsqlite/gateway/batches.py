@@ -32,7 +32,7 @@ from ..exceptions import (
     Unavailable,
     WriteAborted,
 )
-from ..node.api import LeaseLost, Node
+from ..node.api import LeaseLost, NeedsTrial, Node
 from ..node.registry import open_node
 from ..sqlite.entry import Column, Fence, Result, Statement
 from ..sqlite.errors import StatementError
@@ -331,8 +331,8 @@ class Sender:
         except LeaseLost:
             connection.forget_schema()
             return False
-        except StatementError:
-            # A statement rolled back the whole transaction (ON CONFLICT ROLLBACK), so nothing was committed.
+        except (StatementError, NeedsTrial):
+            # A statement rolled back the request (ON CONFLICT ROLLBACK), or may meet a row lock. Nothing was kept.
             for batch in batches:
                 self._run_alone(batch)
             return True
@@ -354,7 +354,7 @@ class Sender:
         """Run one batch on a new connection, so that no connection state carries over to later batches."""
         run = _run_all if batch.atomic and len(batch.statements) > 1 else _run_each
         try:
-            connection = Connection(self._ordered, timeout=self._timeout)
+            connection = Connection(self._ordered, timeout=self._timeout, patient=False)
             try:
                 connection.fences = batch.fences
                 answers = run(connection, batch)

@@ -70,7 +70,7 @@ def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | 
 
     The result is ``((lineage, version), f)``, where ``f()`` returns whether the transaction has read more since.
     """
-    transaction = None if connection.connection is None else connection.connection._executor.transaction
+    transaction = None if connection.connection is None else connection.connection.transaction
     if transaction is None or transaction.base is None or transaction.session is not None:
         return None
     before, script = transaction._script._bytes, transaction._script
@@ -104,7 +104,7 @@ class OpenTransaction:
     """
 
     def __init__(self, connection: Any) -> None:
-        transaction = connection.connection._executor.transaction
+        transaction = connection.connection.transaction
         self.id = id(transaction)
         self._connection: Any = weakref.proxy(connection)
         self._transaction = weakref.ref(transaction)
@@ -156,7 +156,7 @@ def keep_until_end(connection: Any, held: Held) -> bool:
     if driver is None or begun_by_test_case(connection.atomic_blocks):
         return False
     with driver.lock:
-        transaction = driver._executor.transaction
+        transaction = driver.transaction
         if transaction is None:
             return False
         _kept.setdefault(transaction, {})[held.fence.name] = held
@@ -167,7 +167,7 @@ def keep_until_end(connection: Any, held: Held) -> bool:
 def take_kept(connection: Any, name: str) -> Held | None:
     """Undo :func:`keep_until_end` for the lock ``name``, and return the lock if it was kept and is still held."""
     driver = connection.connection if has_node(connection) else None
-    transaction = None if driver is None else driver._executor.transaction
+    transaction = None if driver is None else driver.transaction
     held = None if transaction is None else _kept.get(transaction, {}).pop(name, None)
     if transaction is None or held is None or held.lost is not None:
         return None
@@ -198,7 +198,7 @@ def check_at_commit(connection: Any, held: Held) -> None:
     The cluster checks the lock only for a COMMIT with writes. For any other COMMIT, this adds a first ``on_commit``
     hook that checks with the leader, so that the application's hooks do not run after a loss.
     """
-    transaction = connection.connection._executor.transaction
+    transaction = connection.connection.transaction
 
     def check() -> None:
         if not transaction.committed:
@@ -220,3 +220,19 @@ def fenced(connection: Any, held: Held) -> Iterator[None]:
         yield
     finally:
         driver.fences = before
+
+
+@contextmanager
+def serializable(connection: Any) -> Iterator[None]:
+    """Make the transactions that begin within the ``with`` block serializable, whatever the alias's level is."""
+    forking.notice()
+    connection.ensure_connection()
+    driver = connection.connection
+    if not has_node(connection) or not driver.read_committed:
+        yield
+        return
+    mode, connection.transaction_mode, driver.read_committed = connection.transaction_mode, None, False
+    try:
+        yield
+    finally:
+        connection.transaction_mode, driver.read_committed = mode, True

@@ -19,6 +19,7 @@ from django_raftsqlite.errors import CommitOutcomeUnknown, LeaseTimeout, LockLos
 from django_raftsqlite.gateway import ENTRY_TIME, NodeConfig, OwnTable
 from django_raftsqlite.locks import Held
 
+from ..gateway.connections import serializable
 from .only import PAUSE_SECONDS, add_arguments, make_runner
 
 TABLE = "raftsqlite_run"
@@ -158,7 +159,7 @@ def _note(held: Held, alias: str, name: str, run: Run) -> None:
     """Record a run. The write is idempotent, so it is repeated until it succeeds or the lock is lost."""
 
     def write() -> None:
-        with held.atomic(), connections[alias].cursor() as cursor:
+        with serializable(connections[alias]), held.atomic(), connections[alias].cursor() as cursor:
             if not _TABLE.exists(cursor):
                 _TABLE.create(cursor)
             cursor.execute(f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run])

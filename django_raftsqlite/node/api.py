@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 from io import BufferedIOBase
 from math import inf
 from pathlib import Path
@@ -13,10 +14,11 @@ from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
 from ..sqlite.determinism.connections import PAGE_SIZE
 from ..sqlite.determinism.functions import Registrar
-from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, Statement
+from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, RowClaimChange, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
+from ..sqlite.trial.locking import Locker
 from .events import Observer
 from .requests import Request
 from .status_types import NodeStatus
@@ -211,7 +213,8 @@ class Allowance(NamedTuple):
       autocommit write that runs on scratch. Neither limit applies once the transaction has changed the schema.
     - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
       applies instead if that is longer.
-    - ``step_aside`` is the idle time after which a concurrent transaction should give up its turn to waiting writers.
+    - ``step_aside`` is the idle time after which the transaction gives up its turn to waiting writers, if it can
+      continue afterwards.
     """
 
     wanted: float = inf
@@ -222,13 +225,24 @@ class Allowance(NamedTuple):
 
 UNLIMITED = Allowance()
 
+MAX_PAUSE_SECONDS = 0.05
+"""The longest :attr:`Allowance.step_aside` of a concurrent transaction."""
+
+
+class Urgency(IntEnum):
+    """How urgently the host wants a transaction to step aside: not at all, if it can continue later, or anyhow."""
+
+    NONE = 0
+    IF_SAFE = 1
+    NOW = 2
+
 
 class Author(NamedTuple):
     """A description of the transaction, process and thread that opened a write session.
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
-    share. ``age`` is the seconds since the transaction began. For a concurrent transaction, ``watcher`` is the id of
-    the :class:`Watcher` to notify when other writers wait.
+    share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
+    when other writers wait. ``takes_locks`` and ``exclusive`` are those of :attr:`locker`.
     """
 
     transaction: str = ""
@@ -236,6 +250,13 @@ class Author(NamedTuple):
     thread: str = ""
     age: float = 0.0
     watcher: str = ""
+    takes_locks: bool = False
+    exclusive: bool = False
+
+    @property
+    def locker(self) -> Locker:
+        """The transaction's part in row locking."""
+        return Locker(self.transaction, self.takes_locks, self.exclusive)
 
 
 NOBODY = Author()
@@ -247,6 +268,21 @@ class Moved(Exception):
     The transaction's base already included the entries to be applied, and the transaction still holds the write
     lease. The caller must call :meth:`~WriteSession.resume` and run the statements again.
     """
+
+
+class RowLocked(Moved):
+    """A statement or COMMIT must wait for the row lock ``wanted``, which the transaction described by ``by`` has.
+
+    ``granted`` holds the locks that the statement got before. After a read, the session can continue as it is.
+    """
+
+    def __init__(self, wanted: Sequence[Any], granted: Sequence[Sequence[Any]], by: str) -> None:
+        super().__init__(f"a row is locked by {by}")
+        self.wanted, self.granted, self.by = RowLock(*wanted), [RowLock(*each) for each in granted], by
+
+
+class NeedsTrial(Exception):
+    """A direct write was not executed, because it could have met a row lock. The caller must run it on scratch."""
 
 
 class LeaseLost(Exception):
@@ -293,10 +329,11 @@ class _Session(Protocol):
     def allow(self, allowance: Allowance) -> None:
         """Replace the session's time limits for running statements and for idling. Raises LeaseLost or HostLost."""
 
-    def step_aside(self) -> None:
+    def step_aside(self) -> Urgency:
         """Record that the transaction is stepping aside, so the coming rollback ends only this session.
 
-        The transaction continues in a later session. Raises LeaseLost or HostLost.
+        Return what the host has asked for. A transaction that stays after all calls :meth:`allow`.
+        Raises LeaseLost or HostLost.
         """
 
     @property
@@ -317,7 +354,14 @@ class WriteSession(_Session, Protocol):
     After Moved, scratch holds nothing of the transaction, and :meth:`resume` begins again under the same lease.
     """
 
-    def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
+    def commit(
+        self,
+        statements: Sequence[Statement],
+        *,
+        timeout: float,
+        fences: Sequence[Fence] = (),
+        row_claim: RowClaimChange | None = None,
+    ) -> None:
         """Replicate the transaction's writes, and return when this node has applied them.
 
         ``statements`` are the writes that were not rolled back to a savepoint. The cluster applies them only if the
@@ -334,12 +378,15 @@ class WriteSession(_Session, Protocol):
 
 
 class Watcher(Protocol):
-    """An object that notifies this process's idle concurrent transactions when they should give up their turn."""
+    """An object that notifies this process's idle transactions when they should give up their turn."""
 
     id: str
 
-    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
-        """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting."""
+    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
+        """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting.
+
+        Without ``at_once``, the watching begins a moment later, so that a short transaction costs nothing.
+        """
 
     def forget(self, transaction: str) -> None:
         """Stop watching a transaction, if it is watched."""
@@ -361,7 +408,7 @@ class Node(Protocol):
 
     @property
     def watcher(self) -> Watcher:
-        """The watcher of this process's concurrent transactions."""
+        """The watcher of this process's transactions."""
 
     def submit(
         self,
@@ -382,6 +429,7 @@ class Node(Protocol):
         The request is resent under the same id when the leader or the host changes. Raises StatementError,
         Unavailable or LeaseTimeout (certainly not executed), or CommitOutcomeUnknown (the timeout expired). Raises
         LeaseLost (certainly not executed) if the schema has changed, and LockLost if one of the locks was lost.
+        Raises NeedsTrial if the write could meet a row lock.
         """
 
     def submit_groups(
@@ -452,6 +500,12 @@ class Node(Protocol):
         entries without reaching that state, which then came from another cluster or from before a restore. Raises
         Unavailable or HostLost.
         """
+
+    def wait_for_entry(self, index: int, *, timeout: float) -> int:
+        """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
+
+    def log_time(self, *, writes: bool = False) -> int:
+        """Return about what `raftsqlite_time()` would return now. Pass ``writes`` if a write will use the value."""
 
     def status(self) -> NodeStatus:
         """Return the status that `manage.py raft status` shows, in built-in types only."""
@@ -540,7 +594,7 @@ class Backend(Protocol):
     ) -> BackendSession: ...
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
-        """Wait until one of a watcher's concurrent transactions should give up the turn, and return its id.
+        """Wait until one of a watcher's transactions should give up the turn, and return its id.
 
         A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's
         :class:`Watcher`. Return an empty string when the timeout expires.

@@ -174,6 +174,8 @@ class Backends:
         If the backend still works, ``before_close(backend)`` is called before the backend is closed.
         """
         self.flush_notes()
+        if isinstance(host := self._backend, HostedNode):
+            host.end_turns()
         self.closed = True
         with self._mutex:
             backend, self._backend = self._backend, None

@@ -17,7 +17,7 @@ from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
-from ..sqlite.replay.locks import is_renewal
+from ..sqlite.replay.locks import decode_lock_request, is_renewal
 from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig
 from .apply.applier import Applier
 from .apply.reserve import Reserve
@@ -55,6 +55,7 @@ APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, be
 ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
 ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
+LAST_TURN_SECONDS = 0.1  # how long a transaction may keep its turn when the host is about to exit
 RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
@@ -123,6 +124,8 @@ class Calls:
             self._need(RESTORE_SINCE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS_SINCE, "a lock", timeout=timeout)
+        if is_renewal(request.kind, request.payload):
+            self._transactions.check_renewal(decode_lock_request(request.payload).lock_request.name)
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
@@ -269,6 +272,15 @@ class Calls:
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         return self._lease_queue.next_to_step_aside(watcher, timeout)
+
+    def end_turns(self) -> None:
+        """Let an attached process's transaction finish or step aside, because this process is about to exit."""
+        self._lease_queue.close_after(LAST_TURN_SECONDS)
+        turn = self._lease_queue.holder
+        if turn is not None and turn.author.watcher and turn.author.process != os.getpid():
+            deadline = monotonic() + self.config.timeout
+            while self._transactions.is_open(turn) and monotonic() < deadline:
+                time.sleep(RETRY_SECONDS)
 
     def left_for_scratch(self) -> Callable[[], float]:
         """Start the timeout for a session's wait for scratch. Return a function that gives the remaining seconds."""

@@ -22,7 +22,7 @@ from ..exceptions import (
     OperationalError,
     Unavailable,
 )
-from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
+from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, RowClaimChange, Statements, Status, Transaction
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, NodeConfig
@@ -167,6 +167,7 @@ class RequestSender:
         definitions: int | None = None,
         groups: Sequence[int] = (),
         fences: Sequence[Fence] = (),
+        row_claim: RowClaimChange | None = None,
     ) -> Encode:
         """Return a function that encodes a transaction, given the request id that :meth:`settle` assigns later.
 
@@ -179,7 +180,7 @@ class RequestSender:
         def encode(request: RequestId, low_water: int) -> Encoded:
             limit = self._config.max_transaction_bytes
             transaction = Transaction(
-                request, low_water, statements, base, pragmas, solo, definitions, groups, fences
+                request, low_water, statements, base, pragmas, solo, definitions, groups, fences, row_claim
             )
             try:
                 return encode_pieces(transaction, limit=limit)

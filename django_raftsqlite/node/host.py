@@ -25,8 +25,8 @@ from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.replay.aborts import Abort
-from ..sqlite.replay.scratch import Scratch
 from ..sqlite.replay.wellformed import check_item
+from ..sqlite.trial.scratch import Scratch
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
@@ -168,8 +168,8 @@ class HostedNode(Calls):
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
-        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe)
-        self._transactions = Transactions(self._lease_queue)
+        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
+        self._transactions = Transactions(self._lease_queue, address, lambda: machine.holders)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
@@ -588,13 +588,9 @@ class HostedNode(Calls):
             self._update_successors()
 
     def _revoke_idle_turn(self, now: float) -> None:
-        """Revoke the turn of a transaction that is idle while others wait. The transaction may be run again."""
-        turn, limit = self._lease_queue.holder, self.config.lease_timeout
-        if turn is None or limit is None or turn.busy or self._lane.turn is not turn:
-            return
-        if turn.pause < inf:
-            limit += turn.pause  # give the transaction time to step aside, which preserves its ids
-        if now - turn.used >= max(limit, turn.allowance.idle):
+        """Revoke the turn of an idle transaction that fails to step aside, as when its process is frozen."""
+        turn = self._lease_queue.holder
+        if turn is not None and not turn.busy and self._lane.turn is turn and self._lease_queue.is_overdue(turn, now):
             self._lease_queue.revoke(
                 turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
             )

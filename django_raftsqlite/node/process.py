@@ -10,13 +10,13 @@ from typing import Any
 
 from ..common.clock import boottime, monotonic
 from ..exceptions import OperationalError, Unavailable
-from ..sqlite.entry import Answer, Base, Fence, Result, Statement
+from ..sqlite.entry import Answer, Base, Fence, Result, RowClaimChange, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
-from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig
+from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig, Urgency
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
@@ -328,17 +328,26 @@ class Session:
     def allow(self, allowance: Allowance) -> None:
         self._session.allow(allowance)
 
-    def step_aside(self) -> None:
-        self._session.step_aside()
+    def step_aside(self) -> Urgency:
+        return self._session.step_aside()
 
     @property
     def in_transaction(self) -> bool:
         return self._session.in_transaction
 
-    def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
+    def commit(
+        self,
+        statements: Sequence[Statement],
+        *,
+        timeout: float,
+        fences: Sequence[Fence] = (),
+        row_claim: RowClaimChange | None = None,
+    ) -> None:
         session, pragmas = self._session, self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
-        encode = self._request_sender.encoder(statements, session.base, pragmas, solo=solo, fences=fences)
+        encode = self._request_sender.encoder(
+            statements, session.base, pragmas, solo=solo, fences=fences, row_claim=row_claim
+        )
         try:
             self._request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout, session=session)
         except (StatementError, Moved):

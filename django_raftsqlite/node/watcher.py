@@ -1,4 +1,4 @@
-"""The thread that notifies a process's concurrent transactions when other transactions wait for them."""
+"""The thread that notifies a process's transactions when other transactions wait for them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from math import inf
 
 from ..common.clock import monotonic
 from ..common.shortages import outlives_shortages
@@ -15,9 +17,12 @@ from .backends import RETRY_SECONDS, Backends
 POLL_SECONDS = 0.5
 """The timeout of one long poll, which asks the host whether a transaction should step aside."""
 
+DELAY_SECONDS = 0.1
+"""The age at which a transaction that is not concurrent is worth a poll."""
+
 
 class TurnWatcher:
-    """A thread that long-polls the host to learn which of this process's concurrent transactions should step aside.
+    """A thread that long-polls the host to learn which of this process's transactions should step aside.
 
     Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
     it begins. The polling thread runs only while transactions are watched, and the host answers a poll early only
@@ -27,20 +32,23 @@ class TurnWatcher:
     def __init__(self, backends: Backends) -> None:
         self.id = ""
         self._backends = backends
-        self._mutex = threading.Lock()
-        self._watched: dict[str, Callable[[], object]] = {}
+        self._mutex = threading.Condition(threading.Lock())
+        self._watched: dict[str, tuple[Callable[[], object], float]] = {}  # with the time at which polls begin
         self._thread: threading.Thread | None = None
         self._closed = False
 
-    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
+    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
         """Call ``step_aside`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             if self._thread is None and not self._closed:
                 thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
-                thread.start()
-                self._thread = thread
-            self._watched[transaction] = step_aside
+                with suppress(RuntimeError):  # no thread is available, so the host would revoke the turn instead
+                    thread.start()
+                    self._thread = thread
+            self._watched[transaction] = step_aside, -inf if at_once else monotonic() + DELAY_SECONDS
+            if at_once:
+                self._mutex.notify()
 
     def forget(self, transaction: str) -> None:
         """Stop watching a transaction, if it is watched."""
@@ -50,12 +58,13 @@ class TurnWatcher:
         """End the thread."""
         with self._mutex:
             self._closed, thread = True, self._thread
+            self._mutex.notify()
         if thread is not None:
             thread.join(2 * POLL_SECONDS)
 
     @outlives_shortages
     def _run(self) -> None:
-        while self._is_needed():
+        while self._await_need():
             try:
                 transaction = self._backends.call_idempotent(
                     lambda backend, left: backend.next_to_step_aside(self.id, timeout=left),
@@ -64,11 +73,15 @@ class TurnWatcher:
             except OperationalError:  # without a host, no transaction has a turn
                 time.sleep(RETRY_SECONDS)
                 continue
-            if (step_aside := self._watched.get(transaction)) is not None:
-                threading.Thread(target=step_aside, name="raftsqlite-step-aside", daemon=True).start()
+            if (watched := self._watched.get(transaction)) is not None:
+                threading.Thread(target=watched[0], name="raftsqlite-step-aside", daemon=True).start()
 
-    def _is_needed(self) -> bool:
+    def _await_need(self) -> bool:
+        """Wait until a transaction is worth a poll. Return False if the thread should end instead."""
         with self._mutex:
-            if self._closed or not self._watched:
-                self._thread = None
-            return self._thread is not None
+            while not self._closed and (watched := list(self._watched.values())):
+                if (left := min(begins for _, begins in watched) - monotonic()) <= 0:
+                    return True
+                self._mutex.wait(left)
+            self._thread = None
+            return False

@@ -15,8 +15,9 @@ The parts are listed in import order. Each part may import only from parts with 
 2. ``determinism`` opens connections on which a statement gives the same result on every node.
 3. ``sql`` classifies statements, and refuses SQL that cannot be replicated.
 4. ``file`` manages the database file: its WAL, its readers and its copies.
-5. ``replay`` applies log entries, and tries transactions before they are replicated.
-6. The modules that analyze encoded requests:
+5. ``replay`` applies log entries.
+6. ``trial`` tries transactions before they are replicated.
+7. The modules that analyze encoded requests:
 
    - ``cleanup`` recognizes the transactions that are still admitted when a disk is full.
    - ``later_writes`` counts the writes that the abort of an earlier request would affect.

@@ -14,12 +14,14 @@ _BOOKKEEPING = re.compile(
     r"""UPDATE\ raftsqlite_files\ SET\ state\ =\ '(?:deleted|dead)'  # deleting a file, and the sweep
     | INSERT\ OR\ REPLACE\ INTO\ raftsqlite_run\b  # the record of a scheduled job
     | UPDATE\ "django_tasks_database_dbtaskresult"\ SET\ [^;]{0,200}"finished_at"  # the result of a task
+    | (?:UPDATE|INSERT\ INTO)\ sqlite_sequence\b | INSERT\ OR\ REPLACE\ INTO\ _raftsqlite_meta\b  # stepping aside
     """,
     re.VERBOSE,
 )
 """The pattern of the bookkeeping statements that still run on a full disk, although they delete nothing.
 
-These statements mark an uploaded file as deleted, or record a scheduled job or the result of a task.
+These statements mark an uploaded file as deleted, record a scheduled job or the result of a task, reserve ids, or
+publish row locks.
 """
 
 

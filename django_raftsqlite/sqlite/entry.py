@@ -83,17 +83,57 @@ class Column(NamedTuple):
     decltype: str | None
 
 
+class NewIds(NamedTuple):
+    """The range of ids that an INSERT used up in a table's INTEGER PRIMARY KEY ``column``.
+
+    If the table is ``reservable``, raising its AUTOINCREMENT counter keeps other rows from getting these ids.
+    """
+
+    table: str
+    column: str
+    first: int
+    last: int
+    reservable: bool
+
+
+class RowLock(NamedTuple):
+    """A lock on a row, a unique value or a whole table, or a request for one. See :mod:`~.replay.row_locks`."""
+
+    table: str
+    key: int
+    mode: int
+
+
+class Pinned(NamedTuple):
+    """A statement that names the rows of another statement, and the :func:`result_digest` that it must give."""
+
+    sql: str
+    parameters: Sequence[SQLiteValue]
+    expect: bytes
+
+
+class Footprint(NamedTuple):
+    """The locks that a statement needs, a digest of its changes, and the statements that can replace it, if any."""
+
+    locks: Sequence[RowLock]
+    digest: bytes
+    pinned: Sequence[Pinned] | None
+
+
 @dataclass(slots=True)
 class Result:
     """The result of a statement. ``columns`` is None for a kind of statement that returns no rows.
 
-    ``rowcount`` is -1 if PEP 249 defines no count. ``lastrowid`` is None unless a row was inserted.
+    ``rowcount`` is -1 if PEP 249 defines no count. ``lastrowid`` is None unless a row was inserted. Only scratch
+    sets ``new_ids`` and ``footprint``, which are never stored.
     """
 
     columns: tuple[Column, ...] | None = None
     rows: list[Row] = field(default_factory=list)
     rowcount: int = -1
     lastrowid: int | None = None
+    new_ids: NewIds | None = field(default=None, compare=False)
+    footprint: Footprint | None = field(default=None, compare=False)
 
 
 Answer = Result | StatementError
@@ -111,6 +151,7 @@ class Status(enum.IntEnum):
     INCOMPLETE = 5  # Some parts of the request are missing. The request was certainly not executed.
     FENCED = 6  # The lock that guards the write is no longer held. No changes are kept.
     ABORTED = 7  # No member could apply the request, so the cluster aborted it. No changes are kept.
+    NEEDS_TRIAL = 8  # A direct write could have met a row lock. It was not executed.
 
 
 @dataclass(slots=True)
@@ -167,6 +208,13 @@ class Fence(NamedTuple):
     token: int
 
 
+class RowClaimChange(NamedTuple):
+    """What a COMMIT does with a transaction's claim on its row locks: take or renew it (``keep``), or release it."""
+
+    transaction: str
+    keep: bool
+
+
 class Statements(Protocol):
     """An ordered collection of statements that can be iterated more than once."""
 
@@ -189,6 +237,7 @@ class Transaction:
     - ``groups`` is set if the request carries several independent autocommit writes, and holds the number of
       statements in each. A failed write is rolled back, and the others are kept (since ``GROUPS_SINCE``).
     - ``fences`` lists the locks that must be held when the transaction is applied (since ``LOCKS_SINCE``).
+    - ``row_claim`` takes effect if the transaction is applied (since ``ROW_LOCKS_SINCE``).
     """
 
     request: RequestId
@@ -200,6 +249,7 @@ class Transaction:
     definitions: int | None = None
     groups: Sequence[int] = ()
     fences: Sequence[Fence] = ()
+    row_claim: RowClaimChange | None = None
 
 
 class ItemKind(enum.IntEnum):
@@ -321,10 +371,12 @@ def statement_to_builtins(statement: Statement) -> tuple[Any, ...]:
 def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
     """Return the fields that precede the statements in an encoded transaction, as built-in types."""
     optional: tuple[Any, ...] = () if transaction.definitions is None else (transaction.definitions,)
-    if transaction.groups or transaction.fences:
+    if transaction.groups or transaction.fences or transaction.row_claim:
         optional = transaction.definitions, tuple(transaction.groups)  # older versions have neither field
-    if transaction.fences:
+    if transaction.fences or transaction.row_claim:
         optional = *optional, tuple(transaction.fences)
+    if transaction.row_claim:
+        optional = *optional, transaction.row_claim
     return (
         transaction.request.origin,
         transaction.request.sequence,
@@ -343,6 +395,8 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
     transaction = Transaction(request, low_water, statements, known_base, pragmas, solo, *optional)
     if transaction.fences != ():
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
+    if transaction.row_claim is not None:
+        transaction.row_claim = RowClaimChange(*transaction.row_claim)
     if transaction.groups and (min(transaction.groups) < 1 or sum(transaction.groups) != len(statements)):
         raise ValueError(f"{len(statements)} statements do not match the group sizes {transaction.groups}")
     return transaction

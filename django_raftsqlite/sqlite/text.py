@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
+from itertools import dropwhile, islice
+from string import ascii_uppercase
 from typing import NamedTuple
 
 import apsw
@@ -22,6 +24,8 @@ _TOKEN = re.compile(
 )
 _SEMICOLON = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 """A pattern for a semicolon, or for a quoted text or comment, in which a semicolon does not end a statement."""
+
+_ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_uppercase.lower())
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
 DDL = frozenset({"CREATE", "DROP", "ALTER", "ANALYZE", "REINDEX", "VACUUM", "PRAGMA"})
@@ -90,18 +94,52 @@ def located_tokens(sql: str) -> Iterator[tuple[int, Token]]:
             yield match.start(), Token(str(match.lastgroup), match.group())
 
 
+def outer_tokens(sql: str) -> Iterator[tuple[int, Token]]:
+    """Yield the tokens that are not between parentheses, each with its position in the text."""
+    depth = 0
+    for start, token in located_tokens(sql):
+        depth -= token.text == ")"
+        if depth == 0:
+            yield start, token
+        depth += token.text == "("
+
+
+def folded(name: str) -> str:
+    """Return a name in lower case as SQLite compares names, which changes only ASCII letters."""
+    return name.lower() if name.isascii() else name.translate(_ASCII_LOWER)
+
+
+def names(sql: str) -> frozenset[str]:
+    """Return all keywords and identifiers of a text, in lower case."""
+    return frozenset(folded(token.name) for token in tokens(sql) if token.kind != "other")
+
+
+def target_table(sql: str) -> str:
+    """Return the table that an INSERT, UPDATE or DELETE names, in lower case."""
+    return _target_table(sql) if len(sql) <= MAX_CACHED_LENGTH else _target_table.__wrapped__(sql)
+
+
+@lru_cache(maxsize=2048)
+def _target_table(sql: str) -> str:
+    from_verb = dropwhile(lambda token: token.text.upper() not in DML, (token for _, token in outer_tokens(sql)))
+    words = [*islice(from_verb, 1, 7), *[Token("other", "")] * 6]
+    place = 2 if words[0].text.upper() == "OR" else 0
+    place += words[place].text.upper() in {"INTO", "FROM"}
+    return folded(words[place + 2 if words[place + 1].text == "." else place].name)
+
+
 def without_comments(sql: str) -> str:
     """Return the text with each comment or run of white space replaced by a space. Quoted text is unchanged."""
     return _TOKEN.sub(lambda found: " " if found.lastgroup == "space" else found.group(), sql)
 
 
-def renamed(sql: str, names: Mapping[str, str]) -> str:
-    """Return the SQL with identifiers renamed by ``names`` (lower-case keys). An identifier after a dot is kept."""
+def renamed(sql: str, new_names: Mapping[str, str]) -> str:
+    """Return the SQL with identifiers renamed by ``new_names`` (lower-case keys), except after a dot."""
     parts, before = [], ""
     for match in _TOKEN.finditer(sql):
         kind, text = str(match.lastgroup), match.group()
         if kind in {"word", "quoted"} and before != ".":
-            text = names.get(Token(kind, text).name.lower(), text)
+            text = new_names.get(Token(kind, text).name.lower(), text)
         before = before if kind == "space" else match.group()
         parts.append(text)
     return "".join(parts)

@@ -95,6 +95,9 @@ class GuestBackend:
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
         return self._call(lambda: self._host.reach(lineage, version, timeout=timeout))
 
+    def wait_for_entry(self, index: int, *, timeout: float) -> int:
+        return self._call(lambda: self._host.wait_for_entry(index, timeout=timeout))
+
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         return self._call(lambda: self._host.end_transaction(name, by, timeout=timeout))
 
@@ -162,8 +165,8 @@ class GuestSession:
         self.base = self._session.base
         self._in_transaction = True
 
-    def step_aside(self) -> None:
-        self._call(self._session.step_aside)
+    def step_aside(self) -> Any:
+        return self._call(self._session.step_aside)
 
     def allow(self, allowance: Any) -> None:
         self._call(lambda: self._session.allow(allowance))

@@ -6,12 +6,12 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.concurrent import ConcurrentTransaction
+from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.script import Script
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .scripted import scripted
 
@@ -57,7 +57,7 @@ def test_transactions_wait_side_by_side_on_all_machines_and_keep_their_ids():
 
 
 def test_without_the_reservation_they_conflict():
-    with mock.patch.object(ConcurrentTransaction, "_reserve", lambda *_: True):
+    with mock.patch.object(CooperativeTransaction, "_commit_instead", lambda *_: True):
         visits, _, _ = checkouts_everywhere()
     assert any(isinstance(visit.result, TransactionConflict) for visit in visits)
 
@@ -143,7 +143,26 @@ def statements_run(count):
         return ran[0]
 
 
-def test_replays_stop_when_they_take_longer_than_the_pauses():
-    few, many = statements_run(60), statements_run(240)
-    assert few > 2 * 60, "it has stepped aside"
-    assert many - few < 2 * (240 - 60)
+@pytest.mark.parametrize("count", [60, 240])
+def test_replays_take_at_most_half_as_long_as_the_pauses(count):
+    replayed = statements_run(count) - count
+    assert count < replayed <= count * 0.06 / 2 / 0.001
+
+
+@pytest.mark.parametrize(("mode", "longest"), [("CONCURRENT", 0.3), ("DEFERRED", 2.3)])
+def test_a_transaction_with_many_short_waits_starves_nobody(mode, longest):
+    with scripted(timeout=5.0, lease_timeout=1.0) as cluster:
+
+        def remind(connection):
+            connection.execute(f"BEGIN {mode}")
+            for _ in range(400):
+                connection.execute("UPDATE counter SET n = n + 1")
+                cluster.world.sleep(0.02)
+            connection.commit()
+            return "done"
+
+        holder = cluster.begin(cluster.first, remind)
+        while not holder.over:
+            other = cluster.do(cluster.second, create)
+            assert isinstance(other.result, int) and other.seconds < longest
+        assert holder.result == "done"

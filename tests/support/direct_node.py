@@ -7,13 +7,26 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import msgpack
 
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
-from django_raftsqlite.node.api import NOBODY, UNLIMITED, Allowance, Author, LeaseLost, Moved, NodeConfig
+from django_raftsqlite.node.api import (
+    MAX_PAUSE_SECONDS,
+    NOBODY,
+    UNLIMITED,
+    Allowance,
+    Author,
+    LeaseLost,
+    Moved,
+    NeedsTrial,
+    NodeConfig,
+    RowLocked,
+    Urgency,
+)
 from django_raftsqlite.sqlite.entry import (
     Answer,
     Base,
@@ -35,7 +48,8 @@ from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.file.readers import ReaderPool
 from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.replay.row_locks import Blocked
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 from tests.support.entries import encode_transaction
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
@@ -45,17 +59,20 @@ class DirectWatcher:
     """A transaction watcher without a thread. A test calls :meth:`others_wait` to simulate waiting writers."""
 
     id = "direct"
+    for_long = False
 
     def __init__(self) -> None:
         self.watched: dict[str, Callable[[], object]] = {}
 
-    def watch(self, transaction: str, step_aside: Callable[[], object]) -> None:
+    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
         self.watched[transaction] = step_aside
 
     def forget(self, transaction: str) -> None:
         self.watched.pop(transaction, None)
 
-    def others_wait(self) -> None:
+    def others_wait(self, *, for_long: bool = False) -> None:
+        """Ask concurrent transactions to step aside, or all of them if the others have waited ``for_long``."""
+        self.for_long = for_long
         for step_aside in list(self.watched.values()):
             step_aside()
 
@@ -156,7 +173,7 @@ class DirectNode:
         if not self._lease.acquire(blocking=not nowait, timeout=-1 if nowait else timeout):
             raise LeaseTimeout("database is locked")
         try:
-            self._holder = DirectSession(self, self._scratch, dict(pragmas))
+            self._holder = DirectSession(self, self._scratch, dict(pragmas), allowance, author)
         except BaseException:
             self._lease.release()
             raise
@@ -242,10 +259,20 @@ class DirectNode:
         statements: Sequence[Statement],
         seen: SeenChanges | None,
         fences: Sequence[Fence],
+        row_claim=None,
     ) -> None:
         self._fail()
         self.apply(
-            Transaction(self._request(), 1, tuple(statements), base=base, pragmas=dict(pragmas), fences=fences), seen
+            Transaction(
+                self._request(),
+                1,
+                tuple(statements),
+                base=base,
+                pragmas=dict(pragmas),
+                fences=fences,
+                row_claim=row_claim,
+            ),
+            seen,
         )
 
     def give_back(self) -> None:
@@ -270,7 +297,11 @@ class DirectNode:
 class DirectSession:
     """A :class:`~django_raftsqlite.node.api.WriteSession` on the node's scratch."""
 
-    def __init__(self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int]) -> None:
+    def __init__(
+        self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int], allowance: Allowance, author: Author
+    ) -> None:
+        self._allowance = allowance
+        self._locker = author.locker
         self._node = node
         self._scratch = scratch
         self._pragmas = pragmas
@@ -278,48 +309,55 @@ class DirectSession:
         self._lost: Exception | None = None
         self.claim = os.urandom(16)
         self.base = scratch.begin(pragmas)
-        scratch.record()
+        scratch.record(self._locker)
 
     def execute(self, statement: Statement) -> Result:
         self._check()
-        return self._scratch.execute(statement)
+        with row_locks_as_errors():
+            return self._scratch.execute(statement)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         results: list[Result | StatementError] = []
         for statement in statements:
-            self._check()
             try:
-                results.append(self._scratch.execute(statement))
+                results.append(self.execute(statement))
             except StatementError as error:
                 results.append(error)
         return results
 
     def resume(self) -> None:
-        assert isinstance(self._lost, Moved)
+        if self._over or not isinstance(self._lost, Moved):
+            self._check()
+        self._scratch.rollback()
         self._lost = None
         self.base = self._scratch.begin(self._pragmas)
-        self._scratch.record()
+        self._scratch.record(self._locker)
 
-    def step_aside(self) -> None:
-        self._lost = self._lost or Moved()
-        self._scratch.rollback()
+    def step_aside(self) -> Urgency:
+        if self._node.watcher.for_long:
+            return Urgency.NOW
+        return Urgency.IF_SAFE if self._allowance.step_aside <= MAX_PAUSE_SECONDS else Urgency.NONE
 
     def allow(self, allowance: Allowance) -> None:
-        pass  # this lease never expires
+        self._allowance = allowance
 
     @property
     def in_transaction(self) -> bool:
         return not self._over and self._scratch.in_transaction
 
-    def commit(self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = ()) -> None:
+    def commit(
+        self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = (), row_claim=None
+    ) -> None:
         self._check()
         if self._scratch.deferred_violations():
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
+        with row_locks_as_errors():
+            self._scratch.check_references()
         self._over = True
         seen = self._scratch.seen()
         self._scratch.rollback()
         try:
-            self._node.commit(self.base, self._pragmas, statements, seen, fences)
+            self._node.commit(self.base, self._pragmas, statements, seen, fences, row_claim)
         finally:
             self._node.give_back()
 
@@ -343,6 +381,14 @@ class DirectSession:
             raise self._lost
 
 
+@contextmanager
+def row_locks_as_errors():
+    try:
+        yield
+    except Blocked as blocked:
+        raise RowLocked(*blocked.args) from None
+
+
 def result_of(outcome: Outcome) -> Result:
     """Return the result of a decided request, or raise the exception that the request's author would get."""
     if outcome.status is Status.DONE:
@@ -351,6 +397,8 @@ def result_of(outcome: Outcome) -> Result:
         raise StatementError(outcome.code, outcome.message)
     if outcome.status is Status.CONFLICT:
         raise LeaseLost("another transaction was committed first")
+    if outcome.status is Status.NEEDS_TRIAL:
+        raise NeedsTrial
     if outcome.status is Status.FENCED:
         raise LockLost(outcome.message)
     if outcome.status is Status.REPLAY_DIFFERS:

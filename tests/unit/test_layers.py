@@ -185,7 +185,14 @@ def test_a_way_round_the_gateway_is_found(
 
 
 ORDER = {
-    "sqlite": ["entry errors forking free_space matcher tables text", "determinism", "sql", "file", "replay"],
+    "sqlite": [
+        "entry errors forking free_space matcher tables text",
+        "determinism",
+        "sql",
+        "file",
+        "replay",
+        "trial",
+    ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
         "api events messages protocol requests status_types threads",

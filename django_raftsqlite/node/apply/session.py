@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
-from ..api import Allowance, LeaseLost
+from ..api import Allowance, LeaseLost, Urgency
 from ..cluster.lease import LeaseQueue, Turn
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
@@ -76,11 +76,12 @@ class LocalSession:
 
     def allow(self, allowance: Allowance) -> None:
         """Replace the time limits for this transaction's statements."""
-        self._turn.allowance = allowance
+        turn = self._turn
+        turn.allowance, turn.urgency, turn.steps_aside = allowance, Urgency.NONE, False
 
-    def step_aside(self) -> None:
-        """Record that the transaction gives up its turn while idle, and will continue later in a new session."""
+    def step_aside(self) -> Urgency:
         self._turn.steps_aside = True
+        return self._turn.urgency
 
     @property
     def in_transaction(self) -> bool:

@@ -22,8 +22,9 @@ from ...sqlite.entry import (
     result_digest,
 )
 from ...sqlite.errors import NodeFault, StatementError
-from ...sqlite.replay.scratch import Scratch
-from ..api import Ended, LeaseLost, Moved
+from ...sqlite.replay.row_locks import Blocked
+from ...sqlite.trial.scratch import Scratch
+from ..api import Ended, LeaseLost, Moved, RowLocked
 from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
@@ -104,7 +105,7 @@ class ScratchLane:
             with _Busy(turn):
                 while True:
                     turn.moved = False
-                    base = None if self._applying else self._stack_unless_interrupted(pragmas)
+                    base = None if self._applying else self._stack_unless_interrupted(turn, pragmas)
                     if base is not None:
                         return base
                     self._scratch.rollback()
@@ -136,6 +137,10 @@ class ScratchLane:
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
                         break
+                    if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
+                        # The cause may be a row that no read can find yet, and that may never be committed.
+                        turn.needs_committed = True
+                        self._scratch_back()
                     if turn.lost is not None or turn.moved:
                         self._check(turn)
                     results.append(error)
@@ -166,7 +171,10 @@ class ScratchLane:
     def open_foreign_keys(self, turn: Turn) -> bool:
         """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
-            return self._scratch.deferred_violations() != 0
+            if self._scratch.deferred_violations():
+                return True
+            self._scratch.check_references()
+            return False
 
     def leave(self, turn: Turn) -> None:
         """Roll the turn's transaction back if still on scratch. Never raises. Call from the transaction's thread."""
@@ -322,10 +330,10 @@ class ScratchLane:
 
     # Under the mutex --------------------------------------------------------------------------------------
 
-    def _stack_unless_interrupted(self, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack_unless_interrupted(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
         # The interrupting thread is waiting for the mutex, gets the mutex next, and notifies _settled when done.
         try:
-            return self._stack(pragmas)
+            return self._stack(turn, pragmas)
         except apsw.InterruptError:
             return None
         except NodeFault as fault:
@@ -333,14 +341,14 @@ class ScratchLane:
                 return None
             raise
 
-    def _stack(self, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
         """Prepare scratch for a new transaction on top of the pending COMMITs, and return the transaction's base.
 
         The COMMITs are run again if scratch was rolled back. Return None if the transaction must wait until some of
         the COMMITs are applied.
         """
         scratch, below = self._scratch, self._committing
-        if len(below) >= MAX_PENDING_COMMITS or any(committing.alone for committing in below):
+        if len(below) >= MAX_PENDING_COMMITS or any(committing.alone or turn.needs_committed for committing in below):
             return None
         if not scratch.in_transaction:
             base: Base = scratch.begin(pragmas)
@@ -356,7 +364,7 @@ class ScratchLane:
                 return None  # SQLite ignores the pragma within a transaction
             scratch.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
-        scratch.record()
+        scratch.record(turn.author.locker)
         return base
 
     def _again(self, committing: Committing) -> bool:
@@ -409,8 +417,10 @@ class _Busy:
         self._began = 0.0
 
     def __enter__(self) -> None:
+        turn = self._turn
         self._began = monotonic()
-        self._turn.busy = True
+        turn.idled += max(self._began - max(turn.used, turn.wanted_since), 0.0)
+        turn.busy = True
 
     def __exit__(self, *_: object) -> None:
         turn = self._turn
@@ -438,6 +448,8 @@ class _Working(_Busy):
     def __exit__(self, *exc_info: object) -> None:
         super().__exit__(*exc_info)
         self._turn.replay += self._turn.used - self._began
+        if isinstance(exc_info[1], Blocked):
+            raise RowLocked(*exc_info[1].args) from None
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
             self._lane._scratch_back()

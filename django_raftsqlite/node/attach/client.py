@@ -16,7 +16,7 @@ from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
 from ...sqlite.errors import StatementError
-from ..api import NOBODY, UNLIMITED, Allowance, Author, Availability, Backend, LeaseLost, NodeConfig
+from ..api import NOBODY, UNLIMITED, Allowance, Author, Availability, Backend, LeaseLost, NodeConfig, Urgency
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire
@@ -313,8 +313,8 @@ class AttachedSession:
     def allow(self, allowance: Allowance) -> None:
         self._converse(["allow", allowance], self._node.config.timeout)
 
-    def step_aside(self) -> None:
-        self._converse(["step_aside"], self._node.config.timeout)
+    def step_aside(self) -> Urgency:
+        return Urgency(self._converse(["step_aside"], self._node.config.timeout))
 
     @property
     def in_transaction(self) -> bool:

@@ -20,12 +20,24 @@ from typing import Any
 
 from ... import exceptions
 from ...common.clock import monotonic
-from ...sqlite.entry import ItemKind, RequestId, Result, decode_result, encode_result, pack, unpack
+from ...sqlite.entry import (
+    Footprint,
+    ItemKind,
+    NewIds,
+    Pinned,
+    RequestId,
+    Result,
+    RowLock,
+    decode_result,
+    encode_result,
+    pack,
+    unpack,
+)
 from ...sqlite.errors import StatementError
-from ..api import Ended, LeaseLost, Moved
+from ..api import Ended, LeaseLost, Moved, RowLocked
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 9
+PROTOCOL = 10
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.
@@ -277,15 +289,19 @@ def encode_ran(ran: Result | StatementError) -> Any:
     """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
         return ran.code, ran.message, ran.kind
-    return (encode_result(ran),)
+    return encode_result(ran), ran.new_ids, ran.footprint
 
 
 def decode_ran(value: Any) -> Result | StatementError:
     """Return the result or error that :func:`encode_ran` encoded as ``value``."""
-    if len(value) > 1:
+    if isinstance(value[0], int):
         return StatementError(*value)
-    result = decode_result(value[0])
+    result, new_ids, footprint = decode_result(value[0]), value[1], value[2]
     assert result is not None
+    result.new_ids = new_ids and NewIds(*new_ids)
+    if footprint is not None:
+        locks, digest, pinned = footprint
+        result.footprint = Footprint([*map(RowLock._make, locks)], digest, pinned and [*map(Pinned._make, pinned)])
     return result
 
 
@@ -309,6 +325,8 @@ def encode_error(error: Exception) -> list[Any]:
         return ["error", "StatementError", error.code, error.message, error.kind]
     if isinstance(error, exceptions.Unavailable):
         return ["error", "Unavailable", str(error), error.reason]
+    if isinstance(error, RowLocked):
+        return ["error", "RowLocked", error.wanted, error.granted, error.by]
     for name, known in _NAMED.items():
         if type(error) is known:
             return ["error", name, str(error)]
@@ -320,6 +338,8 @@ def decode_error(answer: list[Any]) -> Exception:
     _, name, *arguments = answer
     if name == "StatementError":
         return StatementError(*arguments)
+    if name == "RowLocked":
+        return RowLocked(*arguments)
     if name == "Unavailable":
         return exceptions.Unavailable(*arguments)
     error: Exception = _NAMED.get(name, exceptions.OperationalError)(*arguments)

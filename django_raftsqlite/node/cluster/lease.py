@@ -11,7 +11,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
-from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended
+from ..api import MAX_PAUSE_SECONDS, NOBODY, UNLIMITED, Allowance, Author, Ended, Urgency
 from ..messages import Host
 from ..threads import Applied, Latch
 
@@ -20,6 +20,12 @@ UNUSABLE_LEASE_SECONDS = 0.1
 
 The limit applies only while other nodes wait for the lease.
 """
+
+ASK_AGAIN_SECONDS = 0.003
+GRACE_SECONDS = 1.0
+"""The time that a transaction's process gets to step aside, after which the turn is revoked."""
+PINNING_FACTOR = 20
+"""How many times as long as its statements ran a transaction may take to write its ids into them."""
 
 
 class TurnDenied(Exception):
@@ -57,7 +63,9 @@ class Turn(Latch[int | TurnDenied]):
     - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
     - ``busy`` means that a statement is running, and ``used`` is the time of the last activity.
     - ``worked`` is the total seconds of work, and ``replay`` the seconds spent on the statements now on scratch.
-    - ``step_aside_requested_at`` is the time of the last request to step aside.
+    - ``step_aside_requested_at`` is the time of the last request to step aside, and ``urgency`` its kind.
+    - ``wanted_since`` is the time since which others wait, and ``idled`` the sum of the pauses that have ended since.
+    - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
     - ``steps_aside`` means that the transaction is stepping aside.
     """
 
@@ -70,16 +78,20 @@ class Turn(Latch[int | TurnDenied]):
         "committing",
         "ended",
         "gone",
+        "idled",
         "last",
         "lost",
         "moved",
+        "needs_committed",
         "nowait",
         "ran",
         "replay",
         "since",
         "step_aside_requested_at",
         "steps_aside",
+        "urgency",
         "used",
+        "wanted_since",
         "what",
         "who",
         "worked",
@@ -109,9 +121,11 @@ class Turn(Latch[int | TurnDenied]):
         self.lost: str | None = None
         self.moved = False
         self.busy = False
-        self.worked = self.replay = 0.0
+        self.worked = self.replay = self.idled = 0.0
+        self.wanted_since = inf
+        self.urgency = Urgency.NONE
         self.step_aside_requested_at = -inf
-        self.ran = self.steps_aside = False
+        self.ran = self.steps_aside = self.needs_committed = False
         self.began = self.used = monotonic()
         self.since = self.began - author.age
 
@@ -160,13 +174,17 @@ class LeaseQueue:
     :class:`~.leader_client.LeasePort`, whose methods are for the loop thread.
     """
 
-    def __init__(self, host: Host, held: Callable[[float], object] = lambda _seconds: None) -> None:
+    def __init__(
+        self, host: Host, held: Callable[[float], object] = lambda _seconds: None, lease_timeout: float | None = None
+    ) -> None:
         """Create the queue.
 
         ``held`` is called, under the mutex, with the duration in seconds of each turn that ends normally.
         """
         self._host = host
         self._held = held
+        self._lease_timeout = inf if lease_timeout is None else lease_timeout
+        self._closes = inf  # when the last turn must end, once the host is about to exit
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
         self._holder: Turn | None = None
@@ -177,7 +195,7 @@ class LeaseQueue:
         # wait, the value is infinite, and the run ends with the last queued transaction.
         self._ends: float | None = None
         self._elsewhere: str | None = None
-        self._watchers: dict[str, threading.Condition] = {}
+        self._watchers: dict[str, tuple[threading.Condition, float]] = {}  # with the end of each poll
         self.finished = -inf
 
     def __len__(self) -> int:
@@ -317,37 +335,73 @@ class LeaseQueue:
             raise
 
     def next_to_step_aside(self, watcher: str, seconds: float) -> str:
-        """Wait until a concurrent transaction should step aside, because it is idle while other requests wait.
+        """Wait until a transaction should step aside, and return its id. Return "" after ``seconds``.
 
-        Return the transaction's id, or "" after ``seconds``. Only transactions that were registered with the watcher
-        id ``watcher`` are considered. Requests for cluster-wide locks count as waiting requests too. A transaction
-        that keeps its turn is returned again after it has been idle for another :attr:`Turn.pause` seconds.
+        Only transactions that were registered with the watcher id ``watcher`` are considered. A transaction that
+        does not react is returned again.
         """
         end = monotonic() + seconds
         with self._mutex:
-            changed = self._watchers[watcher] = threading.Condition(self._mutex)
+            changed = threading.Condition(self._mutex)
+            self._watchers[watcher] = changed, end
             try:
                 while (now := monotonic()) < end:
                     turn, due = self._blocking_holder(), inf
-                    if turn is not None and turn.author.watcher == watcher and not turn.steps_aside:
-                        due = (
-                            now if turn.busy or not turn.ran else max(turn.used, turn.step_aside_requested_at)
-                        ) + turn.pause
+                    if turn is not None and turn.author.watcher == watcher:
+                        working = turn.busy or not turn.ran or turn.steps_aside
+                        again = (now if working else turn.step_aside_requested_at) + ASK_AGAIN_SECONDS
+                        due = max(self._due(turn), again)
                         if due <= now:
                             turn.step_aside_requested_at = now
+                            turn.urgency = Urgency.NOW if self._limit(turn) <= now else Urgency.IF_SAFE
                             return turn.author.transaction
                     changed.wait(min(due, end) - now)
                 return ""
             finally:
                 self._watchers.pop(watcher, None)
 
+    def close_after(self, seconds: float) -> None:
+        """Grant no more turns, and have the holder step aside unless it ends within ``seconds``. Any thread."""
+        with self._mutex:
+            self._closes = monotonic() + seconds
+            self._wake_watcher()
+
+    def is_overdue(self, turn: Turn, now: float) -> bool:
+        """Return whether an idle holder's time is over, and its process has failed to step aside."""
+        if not turn.author.watcher:
+            return now >= self._limit(turn)
+        grace = GRACE_SECONDS + (PINNING_FACTOR * turn.replay if turn.steps_aside else 0.0)
+        return now >= max(self._limit(turn), max(self._due(turn), turn.used, turn.wanted_since) + grace)
+
+    def _limit(self, turn: Turn) -> float:
+        """Return the time at which an idle holder must give up its turn, even if it then conflicts."""
+        idle = max(self._lease_timeout, turn.allowance.idle)
+        if turn.allowance.step_aside <= MAX_PAUSE_SECONDS:
+            idle += turn.pause
+        return min(turn.used + idle, self._closes)
+
+    def _due(self, turn: Turn) -> float:
+        """Return the time at which an idle holder is asked to step aside: after one long pause, or many short."""
+        in_all = max(turn.used, turn.wanted_since) + 2 * max(turn.pause, MAX_PAUSE_SECONDS) - turn.idled
+        return min(turn.used + turn.pause, in_all, self._limit(turn))
+
     def _blocking_holder(self) -> Turn | None:
-        return self._holder if self._waiting or self.contested else None
+        """Return the holder if it keeps others waiting. For a concurrent transaction, lock requests count too."""
+        turn = self._holder
+        if turn is None:
+            return None
+        if self.wanted or self._closes < inf or (self.contested and turn.allowance.step_aside <= MAX_PAUSE_SECONDS):
+            turn.wanted_since = min(turn.wanted_since, monotonic())
+            return turn
+        turn.wanted_since = inf
+        return None
 
     def _wake_watcher(self) -> None:
         turn = self._blocking_holder()
         if turn is not None and turn.author.watcher in self._watchers:
-            self._watchers[turn.author.watcher].notify()
+            changed, end = self._watchers[turn.author.watcher]
+            if self._due(turn) < end:
+                changed.notify()
 
     def _next(self) -> None:
         if self._holder is not None:
@@ -355,7 +409,7 @@ class LeaseQueue:
             return
         if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
-        while self._index is not None and self._waiting:
+        while self._index is not None and self._waiting and self._closes == inf:
             turn = self._waiting.popleft()
             turn.claim = self._claim or b""
             turn.began = turn.used = monotonic()

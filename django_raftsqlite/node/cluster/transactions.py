@@ -1,14 +1,17 @@
-"""The list of transactions that hold or await the write lease, and requests to end a transaction on any node."""
+"""The list of transactions that hold or await the write lease or row locks, and requests to end one on any node."""
 
 from __future__ import annotations
 
 import os
 import threading
+import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
+from ...sqlite.replay.locks import INTERNAL
+from ...sqlite.replay.row_locks import Holders, waits_for
 from ..api import Ended
 from ..messages import MemberReport, Message, RaftPort
 from ..threads import Latch
@@ -39,7 +42,9 @@ class Transactions:
     again. The methods are thread-safe and never wait.
     """
 
-    def __init__(self, lease_queue: LeaseQueue) -> None:
+    def __init__(self, lease_queue: LeaseQueue, address: str = "", holders: Callable[[], Holders] = dict) -> None:
+        self._address = address
+        self._holders = holders
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._open: dict[str, Turn] = {}
@@ -65,12 +70,21 @@ class Transactions:
                 del self._open[name]
                 self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
 
+    def is_open(self, turn: Turn) -> bool:
+        """Return whether a turn, or the COMMIT that ended it, is still in progress."""
+        return self._open.get(turn.author.transaction) is turn
+
+    def check_renewal(self, lock: str) -> None:
+        """Raise Ended if ``lock`` is the claim on the row locks of a transaction that was ended by force."""
+        if lock.startswith(INTERNAL) and (why := self._ended.get(lock.removeprefix(INTERNAL))) is not None:
+            raise Ended(why)
+
     def to_report(self) -> list[tuple[Any, ...]]:
         """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
         with self._mutex:
             turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
-        now = monotonic()
-        return [
+        now, holders = monotonic(), self._holders()
+        listed = [
             (
                 turn.author.transaction,
                 turn.author.process,
@@ -81,6 +95,13 @@ class Transactions:
             )
             for turn in turns
         ]
+        for name, holder in holders.items():
+            if holder.node == self._address and name not in self._open:
+                others = waits_for(holders, name)
+                state = f"waiting for a row of {others[0]}" if others else "idle, with row locks"
+                seconds = round(max(time.time() - holder.began, 0.0), 1)
+                listed.append((name, holder.process, holder.thread, seconds, state, holder.statement))
+        return sorted(listed, key=lambda each: -each[3])[:SHOWN]
 
     def end(self, name: str, by: str) -> EndResult | None:
         """End the transaction ``name``, or explain why that is impossible. Return None for an unknown name."""
@@ -88,6 +109,8 @@ class Transactions:
         with self._mutex:
             turn = self._open.get(name)
             how = next((how for each, how in reversed(self._over) if each == name), None)
+            if how is None and (holder := self._holders().get(name)) is not None and holder.node == self._address:
+                how = STEPPED_ASIDE
             if turn is None and how is None:
                 return None
             if turn is not None and not self._lease_queue.end(turn, why):

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+import apsw
 import msgpack
 
 from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
-from ..entry import Item, ItemKind, Outcome, RequestId, Status, Transaction, encode_outcome
+from ..entry import Item, ItemKind, Outcome, RequestId, RowClaimChange, Status, Transaction, encode_outcome
 from ..errors import MalformedEntry
 from ..tables import Archive, State
 from .digest import new_digest
 from .ledger import Ledger
-from .locks import Locks, LoggedLockRequest
+from .locks import LockAction, Locks, LoggedLockRequest
 from .parts import Part, Parted, PartTable
 from .restoring import Restore
+from .row_locks import Holders, claim_request, drop_unclaimed, read_holders
 from .transactions import Decision
 
 
@@ -31,6 +33,7 @@ class Draft:
     solo: bool
     archive: Archive | None
     locks: Locks
+    holders: Holders
     verifications: list[bytes] = field(default_factory=list)
     backups: list[bytes] = field(default_factory=list)
     left: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
@@ -97,6 +100,16 @@ class Draft:
         self.record(Decision(outcome, changes=locks.digest_bytes(logged.lock_request.name)), logged.request)
         ledger.keep(logged.request, encode_outcome(outcome), state.version)
         return outcome
+
+    def change_row_claim(self, connection: apsw.Connection, change: RowClaimChange) -> None:
+        """Take, renew or release a claim on row locks, after the transaction that carries ``change`` has run."""
+        self.locks.decide(claim_request(LockAction.TAKE if change.keep else LockAction.RELEASE, change.transaction))
+        self.holders = read_holders(connection)
+
+    def free_rows(self, connection: apsw.Connection) -> None:
+        """Delete the row locks whose claims have ended."""
+        if self.holders:
+            self.holders = drop_unclaimed(connection, self.holders, self.locks)
 
     def apply_upkeep(self, item: Item) -> None:
         """Apply a log item that is not a request, such as a protocol upgrade or the registration of an origin."""

@@ -43,6 +43,9 @@ MAX_NAME_LENGTH = 200
 MAX_LEASE_MS = 86_400_000
 """The longest time for which a lock, or a position in its queue, may last without a renewal."""
 
+INTERNAL = "\x1f"
+"""The prefix of the names on which row locks depend. The names of an application's locks are printable."""
+
 _TABLE = f"{PREFIX}lock"
 _SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS {_TABLE}(
@@ -237,7 +240,7 @@ class Locks:
                 "waiting": [claim.who for claim in line if not claim.held],
             }
             for name in sorted(self._known.lines)
-            if (line := self.line(name))
+            if not name.startswith(INTERNAL) and (line := self.line(name))
         ]
 
     def digest_bytes(self, name: str) -> bytes:

@@ -63,6 +63,7 @@ from .locks import Locks, LockState, LoggedLockRequest, decode_lock_request, loa
 from .parts import Incomplete, Part, Parted, PartTable, decode_part, decode_parted
 from .replacing import Replacer
 from .restoring import Restore, decode_restore
+from .row_locks import Holders, may_be_blocked, read_holders
 from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
 
 LARGEST_KEPT = 64 * 1024
@@ -88,6 +89,7 @@ class StateMachine:
     - ``begins`` is a callback that gets each request's position in the entry before the request runs. It is not
       called for position 0, unless the entry was restarted.
     - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
+    - ``holders`` has the row locks as of ``applied_index``. Any thread may read it.
 
     Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
     VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and scratch have
@@ -144,6 +146,7 @@ class StateMachine:
         self._parted = load_parted(self._connection)
         self._archive = load_archive(self._connection)
         self._locks = load_known(self._connection)
+        self.holders: Holders = read_holders(self._connection)
         self.last_abort = load_last_abort(self._connection)
         self._c_functions = c_functions_of_schema(self._connection)
 
@@ -487,7 +490,7 @@ class StateMachine:
         for _, _, operation in items:
             if not isinstance(operation, Transaction) or not self._runner.may_share(operation):
                 raise NotBatchable
-            if self._brief and not self._runner.is_brief(operation):
+            if operation.row_claim or (self._brief and not self._runner.is_brief(operation)):
                 raise NotBatchable
         if entry.solo or (self._brief and self.file.wal.needs_disk):
             raise NotBatchable
@@ -509,6 +512,7 @@ class StateMachine:
         self._connection.log_time = draft.state.time
         answers: list[tuple[RequestId, Outcome]] = []
         for position, (item, seen, operation) in enumerate(items):
+            draft.free_rows(self._connection)
             if operation is None:
                 draft.apply_upkeep(item)
                 continue
@@ -530,6 +534,7 @@ class StateMachine:
                     )
                 self.work = None
             answers.append((operation.request, outcome))
+        draft.free_rows(self._connection)
         return answers
 
     def _begin(self, work: Work, *, again: bool) -> None:
@@ -544,7 +549,7 @@ class StateMachine:
     def _commit(self, draft: Draft) -> None:
         locks = self._save(draft)
         self._runner.commit()
-        self._state, self._locks = draft.state, locks
+        self._state, self._locks, self.holders = draft.state, locks, draft.holders
         self.last_abort = self._last_abort or self.last_abort
         self.verifications = draft.verifications
         self._origins = draft.ledger.merged()
@@ -613,7 +618,8 @@ class StateMachine:
     def _draft(self, index: int, term: int, entry: Entry) -> Draft:
         state, ledger = self._state.at(index, term, entry.time), Ledger(self._connection, self._origins)
         locks = Locks(self._locks, self._state.time, state.time)
-        return Draft(state, ledger, PartTable(self._connection, self._parted), entry.solo, self._archive, locks)
+        parts = PartTable(self._connection, self._parted)
+        return Draft(state, ledger, parts, entry.solo, self._archive, locks, self.holders)
 
     def _alone(self, draft: Draft, operation: _Request | None) -> Transaction | None:
         """Return the transaction that ``operation`` stands for, reassembling a large one from its stored parts.
@@ -658,20 +664,16 @@ class StateMachine:
             transaction = draft.parts.transaction(operation) if isinstance(operation, Parted) else operation
             if isinstance(operation, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
                 self.work = Work(position, request, budgeted=True)
-            fences = () if isinstance(transaction, Restore) else transaction.fences
-            lost = next(filter(None, map(draft.locks.broken, fences)), None) if fences else None
-            if lost is not None:
-                decision = Decision(Outcome(Status.FENCED, message=lost))
-            elif isinstance(transaction, Restore):
+            if isinstance(transaction, Restore):
                 decision = forced or Decision(Outcome(Status.ERROR, code=apsw.SQLITE_MISUSE, message=NOT_ALONE))
-            elif transaction.base is not None and transaction.base != state.base:
-                decision = Decision(Outcome(Status.CONFLICT, message="the state it was based on is gone"))
-            elif transaction.base is None and transaction.definitions not in (None, state.definitions):
-                decision = Decision(Outcome(Status.CONFLICT, message="the schema for which it was meant is gone"))
+            elif (refusal := self._refusal(draft, transaction)) is not None:
+                decision = Decision(refusal)
             else:
                 decision = forced or self._runner.run(
                     position, transaction, seen=seen, solo=draft.solo, suspected=suspected, protocol=state.protocol
                 )
+                if transaction.row_claim is not None and decision.changed:
+                    draft.change_row_claim(self._connection, transaction.row_claim)
         except Incomplete as incomplete:
             decision = Decision(Outcome(Status.INCOMPLETE, message=str(incomplete)))
         if decision.changed:
@@ -690,6 +692,19 @@ class StateMachine:
             kept = encode_outcome(replace(decision.outcome, result=None, groups=None))
         draft.ledger.keep(request, kept, state.version)
         return decision.outcome
+
+    def _refusal(self, draft: Draft, transaction: Transaction) -> Outcome | None:
+        """Return the outcome of a transaction that must not run, or None."""
+        for lost in filter(None, map(draft.locks.broken, transaction.fences)):
+            return Outcome(Status.FENCED, message=lost)
+        if transaction.base is not None:  # the trial on that state has checked the row locks
+            gone = transaction.base != draft.state.base
+            return Outcome(Status.CONFLICT, message="the state it was based on is gone") if gone else None
+        if transaction.definitions not in (None, draft.state.definitions):
+            return Outcome(Status.CONFLICT, message="the schema for which it was meant is gone")
+        texts = {statement.sql for statement in transaction.statements} if draft.holders else ()
+        blocked = any(may_be_blocked(self._connection, draft.holders, sql) for sql in texts)
+        return Outcome(Status.NEEDS_TRIAL) if blocked else None
 
 
 _DECIDED = Outcome(

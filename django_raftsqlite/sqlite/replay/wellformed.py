@@ -98,10 +98,7 @@ def _check_transaction(transaction: Transaction) -> None:
         raise ValueError("a pragma is unknown or has an invalid value")
     if transaction.definitions is not None:
         _check_numbers((transaction.definitions,))
-    for fence in transaction.fences:
-        if type(fence.name) is not str:
-            raise ValueError("a lock's name must be text")
-        _check_numbers((fence.token,))
+    _check_locks(transaction)
     if type(transaction.solo) is not bool:
         raise ValueError("a transaction's solo flag must be a boolean")
     for sql, parameters, clock, seed, expect, counts in transaction.statements:
@@ -114,6 +111,15 @@ def _check_transaction(transaction: Transaction) -> None:
         if counts is not None and any(type(n) is not int or not -_LARGEST <= n < _LARGEST for n in counts):
             raise ValueError("a connection's counters must be 64-bit integers")
         _check_parameters(parameters)
+
+
+def _check_locks(transaction: Transaction) -> None:
+    for fence in transaction.fences:
+        if type(fence.name) is not str:
+            raise ValueError("a lock's name must be text")
+        _check_numbers((fence.token,))
+    if transaction.row_claim is not None and [*map(type, transaction.row_claim)] != [str, bool]:
+        raise ValueError("a claim on row locks must be a transaction's id and a boolean")
 
 
 def _check_parameters(parameters: object) -> None:

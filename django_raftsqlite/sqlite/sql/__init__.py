@@ -4,5 +4,6 @@
 - ``definitions`` refuses triggers, views and virtual tables that name an unknown function or module.
 - ``pragmas`` has the rule for each pragma, and sets the pragmas that travel with a transaction.
 - ``direct_writes`` decides which writes may enter the log without a trial.
+- ``table_keys`` describes the keys of a table, and ``selects`` finds the tables of a SELECT ... FOR UPDATE.
 - ``expressions`` finds function calls that are too expensive for a direct write.
 """

@@ -46,12 +46,18 @@ def steps_aside(node):
     ("sql", "parameters"),
     [
         (CREATE, ("a",)),
+        ("INSERT OR IGNORE INTO Item (name) VALUES ('a') RETURNING id", ()),
+        ("INSERT INTO Item (name) VALUES ('a') ON CONFLICT (name) DO UPDATE SET n = 1 RETURNING id", ()),
+        ("INSERT INTO Item (name) VALUES ('a') RETURNING *", ()),
+        ("INSERT INTO Item (name) VALUES ('a') RETURNING id + 1", ()),
+        ("INSERT INTO Item (name) VALUES ('a') RETURNING rowid", ()),
+        ("INSERT OR IGNORE INTO Item (name) VALUES ('a'), ('b')", ()),
         ("insert into item(name,n)values(?,(1+2)),(lower('),(B'),max(1,2)) returning n, ID;", ("a",)),
         ('INSERT INTO "Item" ("id") VALUES (NULL), (NULL) RETURNING "Item"."id", "Item"."n"', ()),
         ("INSERT INTO Item /* (name) */ ([name], `id`) -- VALUES (1)\n VALUES (?, null) RETURNING id", ("a",)),
     ],
 )
-def test_the_ids_that_a_plain_insert_returned_stay_its_own(node, first, second, sql, parameters):
+def test_the_ids_that_a_transaction_has_seen_stay_its_own(node, first, second, sql, parameters):
     rows(first, sql, *parameters)
     seen = rows(first, "SELECT * FROM Item WHERE name IS NOT 'other'")
     assert steps_aside(node)
@@ -121,13 +127,10 @@ def test_without_a_new_id_nothing_is_reserved(node, first, sql, parameters):
     ("sql", "parameters"),
     [
         ("INSERT OR REPLACE INTO Item (name) VALUES ('a') RETURNING id", ()),
-        ("INSERT OR IGNORE INTO Item (name) VALUES ('a') RETURNING id", ()),
-        ("INSERT INTO Item (name) VALUES ('a') ON CONFLICT (name) DO UPDATE SET n = 1 RETURNING id", ()),
+        ("INSERT INTO Item (name) VALUES ('a') ON CONFLICT (id) DO UPDATE SET n = 1 RETURNING id", ()),
+        ("INSERT INTO Item (name) VALUES ('a') ON CONFLICT DO UPDATE SET n = 1 RETURNING id", ()),
         ("INSERT INTO Item (name) SELECT 'a' RETURNING id", ()),
         ("INSERT INTO Item DEFAULT VALUES RETURNING id", ()),
-        ("INSERT INTO Item (name) VALUES ('a') RETURNING *", ()),
-        ("INSERT INTO Item (name) VALUES ('a') RETURNING id + 1", ()),
-        ("INSERT INTO Item (name) VALUES ('a') RETURNING rowid", ()),
         ("INSERT INTO Item (id) VALUES (?) RETURNING id", (None,)),
         ("INSERT INTO Item (id) VALUES (NULL), (7) RETURNING id", ()),
         ("INSERT INTO Item (name) VALUES (:name) RETURNING id", {"name": "a"}),
@@ -154,11 +157,34 @@ def test_a_transaction_that_cannot_be_run_again_keeps_its_turn(node, first, monk
     first.commit()
 
 
-def test_other_modes_never_step_aside(node, first):
+@pytest.mark.parametrize("mode", ["DEFERRED", "IMMEDIATE"])
+def test_other_modes_step_aside_only_when_their_time_is_over_and_keep_their_ids(node, first, second, mode):
     first.rollback()
-    first.execute("BEGIN")
+    first.execute(f"BEGIN {mode}")
     rows(first, CREATE, "mine")
     assert not steps_aside(node)
+    node.watcher.others_wait(for_long=True)
+    rows(second, CREATE, "other")
+    first.commit()
+    assert rows(second, "SELECT id, name FROM Item ORDER BY id") == [(1, "mine"), (2, "other")]
+
+
+@pytest.mark.parametrize("form", ["INSERT OR IGNORE {}", "INSERT {} ON CONFLICT (name) DO UPDATE SET n = 1"])
+def test_new_rows_keep_their_ids_when_other_rows_of_the_insert_exist(node, first, second, form):
+    second.execute("INSERT INTO Item (name) VALUES ('b'), ('d')")
+    first.execute(form.format("INTO Item (name) VALUES ('a'), ('b'), ('c'), ('d')"))
+    seen = rows(first, "SELECT * FROM Item WHERE name < 'e'")
+    assert steps_aside(node)
+    rows(second, CREATE, "other")
+    first.commit()
+    assert rows(second, "SELECT * FROM Item WHERE name < 'e'") == seen
+
+
+def test_an_id_that_was_read_as_lastrowid_is_reserved(node, first, second):
+    assert first.execute("INSERT INTO Item (name) VALUES ('mine')").lastrowid == 1
+    assert steps_aside(node)
+    assert rows(second, CREATE, "other") == [(2,)]
+    first.commit()
 
 
 def test_a_changed_answer_is_a_conflict_and_a_blind_update_is_not(node, first, second):

@@ -20,7 +20,7 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.replay import scratch as scratch_module
+from django_raftsqlite.sqlite.trial import scratch as scratch_module
 from tests.support.deadlines import scaled
 
 pytestmark = pytest.mark.usefixtures("database")

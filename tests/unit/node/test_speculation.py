@@ -24,7 +24,7 @@ from django_raftsqlite.sqlite.entry import (
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 from tests.support.entries import encode_transaction
 from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 

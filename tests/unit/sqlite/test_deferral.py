@@ -14,7 +14,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .replay import Replica, statement
 

@@ -15,7 +15,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import Outcome, Result, Statement, result_digest
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, statement, use_protocol
 

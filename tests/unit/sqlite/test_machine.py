@@ -28,8 +28,8 @@ from django_raftsqlite.sqlite.entry import (
 )
 from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.scratch import Scratch
 from django_raftsqlite.sqlite.tables import load_definitions
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 from tests.support.dumps import dump
 
 from .replay import (

@@ -10,7 +10,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.sqlite.errors import NodeFault, StatementError
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 from tests.support.deadlines import scaled
 
 from .replay import REGISTRARS, Replica, statement

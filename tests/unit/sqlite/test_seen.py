@@ -14,8 +14,8 @@ from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.sqlite.entry import ChangeFormat, Item, Outcome, SeenChanges, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.replay.digest import Recorder
-from django_raftsqlite.sqlite.replay.scratch import Scratch
 from django_raftsqlite.sqlite.replay.transactions import MAX_ROWS
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .replay import REGISTRARS, Replica, statement, use_protocol
 
@@ -137,7 +137,7 @@ class TestMemory:
     def test_a_transaction_that_is_too_large_is_compared_by_its_answers(
         self, author: Author, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("django_raftsqlite.sqlite.replay.scratch.MAX_MEMORY_BYTES", 1000)
+        monkeypatch.setattr("django_raftsqlite.sqlite.trial.scratch.MAX_MEMORY_BYTES", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
         assert author.seen == SeenChanges(ChangeFormat.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]

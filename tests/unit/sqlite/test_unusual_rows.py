@@ -10,7 +10,7 @@ import pytest
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
-from django_raftsqlite.sqlite.replay.scratch import Scratch
+from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .replay import Replica, encoded, statement, use_protocol
 

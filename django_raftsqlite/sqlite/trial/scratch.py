@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import apsw
 
@@ -13,19 +14,24 @@ from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
-from ..entry import Base, Result, SeenChanges, Statement
+from ..entry import Base, NewIds, Result, SeenChanges, Statement
 from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
+from ..replay.digest import MAX_MEMORY_BYTES, Recorder
+from ..replay.execution import run
+from ..replay.row_locks import Blocked, read_holders
+from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
+from ..sql.table_keys import SERVICE_PREFIX, TableKeys, read_table_keys
 from ..tables import read_place
-from ..text import DDL, DEFINING, DML, traits
-from .digest import MAX_MEMORY_BYTES, Recorder
-from .execution import run
-from .table_digest import ReachedTables
+from ..text import DDL, DEFINING, DML, QUERIES, target_table, traits
+from .locking import IS_FREE, Locker, Locking
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
+_NOBODY = Locker()
 _BEGIN_TIMEOUT_MS = 2000  # apply has finished by then; the wait covers another process that is exiting
+_MAX_CACHED_TABLES = 4096
 _FULL_BELOW_BYTES = 1024 * 1024
 
 
@@ -60,6 +66,11 @@ class Scratch:
         self._changed_schema = False
         self._on_top = False
         self._protocol = self._definitions = 0
+        self._locking: Locking | None = None
+        self._keys: dict[str, TableKeys | None] = {}
+        self._connection.create_scalar_function(
+            IS_FREE, lambda *row: not self._locking or self._locking.is_free(*row)
+        )
         self.base: Base | None = None
 
     @property
@@ -83,8 +94,12 @@ class Scratch:
             self._pragmas.set_outside(state)
             connection.execute("BEGIN IMMEDIATE")
             self._pragmas.set_within(state)
+            before = self.base
             self.base, self._protocol, definitions = read_place(connection)
+            if not definitions or (before and before.lineage != self.base.lineage):
+                self._keys.clear()  # the count of schema changes says nothing
             if definitions != self._definitions:
+                self._keys.clear()
                 self._definitions = definitions
                 self._recorder.schema_changed()
             self._restart_counters()
@@ -106,8 +121,11 @@ class Scratch:
         connection.execute(f"SAVEPOINT {_ON_TOP}")
         self._on_top = True
 
-    def record(self) -> None:
-        """Enable the recording of changed rows for the transaction just begun, so that :meth:`seen` can hash them."""
+    def record(self, locker: Locker = _NOBODY) -> None:
+        """Make the transaction just begun respect row locks, and record its changed rows for :meth:`seen`."""
+        holders = read_holders(self._connection)
+        if holders or locker.takes_locks:
+            self._locking = Locking(self._connection, self._recorder, self._keys_of, locker, holders)
         self._records = self._protocol >= SEEN_SINCE
         compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
         self._reached = ReachedTables(self._connection) if compares else None
@@ -118,7 +136,7 @@ class Scratch:
         Return None if there is nothing to compare, as when the cluster's protocol is too old.
         Raises apsw.InterruptError.
         """
-        seen = self._recorder.seen(disturbed=self._disturbed)
+        seen = self._recorder.seen(disturbed=self._disturbed or bool(self._locking and self._locking.undid_changes))
         if self._reached is not None and (seen is None or not seen.digest):
             return self._reached.seen() or seen
         return seen
@@ -129,6 +147,7 @@ class Scratch:
 
     def keep(self) -> None:
         """End the current transaction's trial without committing, and leave its changes visible to later trials."""
+        self._locking = None
         self._record_no_more()
         if self._on_top:
             self._connection.execute(f"RELEASE {_ON_TOP}")
@@ -144,7 +163,7 @@ class Scratch:
         self.rollback()
 
     def execute(self, statement: Statement) -> Result:
-        """Run a statement to completion. Raises StatementError, after which :attr:`in_transaction` may be false."""
+        """Run a statement. Raises Blocked, or StatementError, after which :attr:`in_transaction` may be false."""
         if not self._connection.registry.may_register(statement.sql):
             return self._execute(statement)
         before = registrations(self._connection)
@@ -178,7 +197,9 @@ class Scratch:
         try:
             if self._reached is not None and (verb in DML or verb in DEFINING):
                 self._reached.note(statement.sql, verb)
-            return run(self._connection, statement)
+            return self._run(statement)
+        except Blocked:
+            raise
         except Exception as error:
             converted = convert_error(error)
             if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
@@ -190,6 +211,33 @@ class Scratch:
             raise converted from error
         finally:
             self._recorder.check_size()
+            if self._changed_schema and verb not in QUERIES:
+                self._keys.clear()
+
+    def _run(self, statement: Statement) -> Result:
+        table = self._keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None
+        before = self._highest_id(table)
+        result = run(self._connection, statement) if self._locking is None else self._locking.run(statement)
+        if table is not None and table.automatic and (after := self._highest_id(table)) > before:
+            result.new_ids = NewIds(table.name, table.automatic, before + 1, after, table.reservable)
+        return result
+
+    def _highest_id(self, table: TableKeys | None) -> Any:
+        if table is None or not table.automatic or table.name.startswith(SERVICE_PREFIX):
+            return 0
+        return self._connection.execute(table.highest_id, (table.name,)).get
+
+    def _keys_of(self, table: str) -> TableKeys | None:
+        if table not in self._keys:
+            if len(self._keys) >= _MAX_CACHED_TABLES:
+                self._keys.clear()
+            self._keys[table] = read_table_keys(self._connection, table)
+        return self._keys[table]
+
+    def check_references(self) -> None:
+        """Raise Blocked if the trial refers to a row that another transaction has deleted or locked for update."""
+        if self._locking is not None:
+            self._locking.check_references()
 
     def deferred_violations(self) -> int:
         """Return 0 if and only if no deferred foreign key is violated (SQLITE_DBSTATUS_DEFERRED_FKS)."""
@@ -198,7 +246,7 @@ class Scratch:
     def rollback(self) -> None:
         """Roll back all trials, free their WAL space, and discard statistics from their ANALYZE. Never raises."""
         connection = self._connection
-        self._on_top = False
+        self._on_top, self._locking = False, None
         self._record_no_more()
         with suppress(apsw.Error):
             if connection.in_transaction:
@@ -211,6 +259,7 @@ class Scratch:
             # ROLLBACK undoes ANALYZE in the file, not in this connection's memory.
             with suppress(apsw.Error):
                 connection.execute("PRAGMA writable_schema = RESET")
+            self._keys.clear()
             self._pragmas.forget()
             self._changed_schema = False
 

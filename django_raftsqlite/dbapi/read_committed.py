@@ -1,0 +1,156 @@
+"""The isolation level READ COMMITTED: a transaction that locks its rows instead of checking its reads."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from ..common.clock import monotonic
+from ..exceptions import LeaseTimeout, TransactionConflict
+from ..node.api import Author, RowLocked, Urgency, WriteSession
+from ..sqlite.entry import Parameters, Pinned, Result, RowLock, Statement, result_digest
+from ..sqlite.errors import StatementError
+from ..sqlite.replay.row_locks import IS_PUBLISHED, LOCKED, merged
+from .cooperative import CooperativeTransaction
+from .pinning import Pins
+from .script import Script, Step
+from .transaction import savepoint_statement
+
+_PUBLISHED = result_digest(0, Result(rows=[(1,)]))
+
+
+class ReadCommittedTransaction(CooperativeTransaction):
+    """A concurrent transaction whose statements each see the newest state, and whose rows other writers wait for.
+
+    While the transaction has the turn, it excludes all writers, and its script is that of a serializable
+    transaction. When it steps aside, it publishes its row locks and replaces the script: plain reads are dropped,
+    locking reads become checks of their rows, and writes name their rows and values.
+
+    Safety does not rest on the locks. A rebase checks that they are still published, and that each write changes the
+    same rows from the same values. If a turn is lost before its locks are published, its reads are compared too.
+
+    A transaction that keeps its turn from the start, as a migration does, takes no locks and is serializable.
+    """
+
+    takes_locks = True
+    _comparable = True  # whether the changes of all writes were small enough to record
+    _waited = False
+
+    def keep_turn(self) -> None:
+        self.takes_locks = self.takes_locks and self.session is not None
+        super().keep_turn()
+
+    def _author(self) -> Author:
+        return super()._author()._replace(takes_locks=self.takes_locks)
+
+    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+        """Wait for a turn for as long as for a row, since a holder that cannot step aside keeps its turn instead."""
+        latest = deadline + self._longest_wait - self._timeout
+        while True:
+            try:
+                return super()._begin(deadline, nowait=nowait and not self.takes_locks)
+            except LeaseTimeout:
+                if nowait or not self._timeout or monotonic() >= latest:
+                    raise
+                deadline = min(monotonic() + self._timeout, latest)
+
+    def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
+        self._waited = False
+        try:
+            return super().execute(sql, parameters, **options)
+        finally:
+            if self._waited:
+                self._release_unneeded()
+
+    def rollback_to(self, name: str) -> None:
+        super().rollback_to(name)
+        self._release_unneeded()
+
+    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        self._waited = True
+        super()._wait_for_row(session, blocked)
+
+    def _release_unneeded(self) -> None:
+        """Publish the locks anew if others may be waiting for one that the transaction no longer needs."""
+        holder, locks = self._published, self._locks()
+        if holder is None or locks is None:
+            return
+        published = [(table, key) for table, keys in holder.held.items() for key in keys]
+        if holder.wanted is not None and holder.wanted.mode == LOCKED:
+            published.append(holder.wanted[:2])
+        needed = merged(locks)
+        if any(key not in needed.get(table, ()) for table, key in published):
+            self.step_aside(Urgency.IF_SAFE)
+
+    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
+        if isinstance(outcome, StatementError) and self.takes_locks:
+            self._script.add(step)  # scratch has undone the whole statement, even with OR FAIL
+            return
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            step.locks, step.digest, step.pinned = outcome.footprint
+            self._comparable = self._comparable and bool(step.digest)
+        super()._record_write(step, outcome)
+
+    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
+        super()._record_read(statement, outcome)
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            locks, _, checks = outcome.footprint
+            self._net.append(Step(statement, sent=False, locks=locks, pinned=checks))
+
+    def _can_return(self) -> bool:
+        return self._comparable and super()._can_return()
+
+    def _locks(self) -> list[RowLock] | None:
+        return [lock for step in self._net for lock in step.locks] if self.takes_locks else None
+
+    def _pins(self) -> Pins:
+        return self.new_rows.pins(locked=self.takes_locks)
+
+    def _pin(self, pins: Pins) -> None:
+        super()._pin(pins)
+        if not self.takes_locks:
+            return
+        steps, self._net, self._script = self._net, [], Script()
+        if any(step.locks for step in steps):
+            self._script.add(Step(Statement(IS_PUBLISHED, (self._id,), *self._moment(), _PUBLISHED)))
+        done = 0
+        for place, savepoint in enumerate(self._savepoints):
+            self._keep(steps[done : savepoint.mark])
+            self._script.read(savepoint_statement(savepoint.name)).end(Result(), None)
+            self._savepoints[place], done = savepoint._replace(mark=len(self._net)), savepoint.mark
+        self._keep(steps[done:])
+
+    def _keep(self, steps: list[Step]) -> None:
+        """Append steps to the new script, in their pinned form if they have one."""
+        for step in steps:
+            pinned = [step] if step.pinned is None else [_pinned(step, each) for each in step.pinned]
+            for each in pinned[1:]:
+                each.locks = ()
+            for each in pinned:
+                self._net.append(each)
+                self._script.add(each)
+
+    def _check_script(self, session: WriteSession) -> None:
+        if not self.takes_locks:
+            super()._check_script(session)
+            return
+        moved_on = session.base != self._script_base
+        if moved_on and not self._comparable:
+            raise _conflict("other writers have passed, and its changes are too large to check")
+        try:
+            self._script.check(session, reads=moved_on)
+        except RowLocked as blocked:
+            raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
+        except TransactionConflict as conflict:
+            if self._script.failed == IS_PUBLISHED:
+                raise _conflict("its row locks expired while its process was stalled or cut off") from conflict
+            raise
+
+
+def _pinned(step: Step, pinned: Pinned) -> Step:
+    statement = step.statement._replace(sql=pinned.sql, parameters=pinned.parameters or None, expect=pinned.expect)
+    return replace(step, statement=statement, pinned=None, ids=[])
+
+
+def _conflict(why: str) -> TransactionConflict:
+    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")

@@ -1,0 +1,173 @@
+"""The keys of a table: how its rows are named, which values are unique, and to which rows it refers."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import groupby, pairwise
+from typing import Any, NamedTuple
+
+import apsw
+
+from ..entry import Row, SQLiteValue, pack
+from ..text import folded, outer_tokens, quoted, tokens
+
+SERVICE_PREFIX = "raftsqlite_"
+"""The prefix of the services' tables, whose automatic ids no application sees."""
+
+_UNIQUE_KEY_SERVICES = frozenset({"raftsqlite_cache", "raftsqlite_keys"})
+"""The services' tables whose rows are named by their unique constraint, since any writer may take the next id."""
+
+
+class Unique(NamedTuple):
+    """A unique index. Each of the ``expressions`` is NULL for a row that the index leaves out."""
+
+    name: str
+    expressions: list[str]
+    collations: list[str]
+
+    def key(self, values: Sequence[SQLiteValue]) -> int:
+        """Return a hash that is equal for all values that the index considers equal, and is never 0."""
+        compared = [self.name, *map(_comparable, values, self.collations)]
+        return int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big") + 1
+
+
+@dataclass(frozen=True)
+class TableKeys:
+    """The keys of an ordinary table, whose ``name`` is in lower case.
+
+    - ``columns`` are quoted, and ordered as in a changeset. A table without a primary key begins with ``_rowid_``.
+    - ``identity`` is the key that names a row, and ``stored`` holds the positions of the columns that matter.
+    - ``parents`` holds each table to whose primary key this one refers, with the referring columns.
+    - ``automatic`` is the INTEGER PRIMARY KEY, if there is one. ``reservable`` says that it has AUTOINCREMENT, and
+      that the table has no ON CONFLICT clause.
+    """
+
+    name: str
+    columns: list[str]
+    stored: range
+    identity: Unique
+    uniques: list[Unique]
+    parents: list[tuple[str, list[str]]]
+    automatic: str | None
+    reservable: bool
+    has_rowid: bool
+    has_triggers: bool
+
+    def identify(self, row: Sequence[Any]) -> Row:
+        """Return the values that name a row."""
+        return self.pick(row, self.identity.expressions)
+
+    def pick(self, row: Sequence[Any], columns: Sequence[str]) -> Row:
+        """Return the values of some columns of a row."""
+        return tuple(row[self.columns.index(column)] for column in columns)
+
+    def among(self, rows: int) -> str:
+        """Return a condition for so many rows, whose names are the parameters."""
+        key = self.identity.expressions
+        return f"({', '.join(key)}) IN (SELECT * FROM ({values_clause(rows, len(key))}))"
+
+    @cached_property
+    def select(self) -> str:
+        """A SELECT of the columns, followed by the expressions of the unique indexes."""
+        expressions = [expression for unique in self.uniques for expression in unique.expressions]
+        return f"SELECT {', '.join(self.columns + expressions)} FROM {quoted(self.name)}"
+
+    def unique_keys(self, row: Row) -> list[int]:
+        """Return the keys of the unique values in a row of :attr:`select`. NULLs never collide, and have no key."""
+        rest = iter(row[len(self.columns) :])
+        parts = [(unique, [next(rest) for _ in unique.expressions]) for unique in self.uniques]
+        return [unique.key(values) for unique, values in parts if None not in values]
+
+    @cached_property
+    def highest_id(self) -> str:
+        """A query for the number after which SQLite continues to assign ids. Its parameter is the table's name."""
+        counter = "SELECT seq FROM sqlite_sequence WHERE name = ? COLLATE NOCASE" if self.reservable else "0 * ?"
+        return f"SELECT max(ifnull(({counter}), 0), ifnull((SELECT max(_rowid_) FROM {quoted(self.name)}), 0))"
+
+
+def values_clause(rows: int, width: int) -> str:
+    """Return a VALUES clause that consists of parameters."""
+    return "VALUES " + ", ".join([f"({', '.join('?' * width)})"] * rows)
+
+
+def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None:
+    """Read the keys of a table. Return None for a view, a virtual, shadow or internal table, and an unknown name."""
+
+    def query(sql: str, name: str = table) -> list[Any]:
+        return connection.execute(sql, (name,)).fetchall()
+
+    kinds = query("SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'")
+    if not kinds or table.startswith(("sqlite_", "_" + SERVICE_PREFIX)):
+        return None
+    definitions = query("SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE")
+    sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
+    described = query("SELECT name, pk FROM pragma_table_info(?)")
+    columns = [quoted(name) for name, _ in described]
+    identity, uniques = None, []
+    for name, origin in query('SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'):
+        unique = _unique(
+            name, query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name), sql_of.get(name)
+        )
+        if origin == "pk" or table in _UNIQUE_KEY_SERVICES:
+            identity = unique
+        else:
+            uniques.append(unique)
+    automatic = None if identity else next((name for name, primary in described if primary), None)
+    if identity is None:
+        identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], ["BINARY"])
+        columns = columns if automatic else ["_rowid_", *columns]
+    references = query('SELECT id, "table", "from" FROM pragma_foreign_key_list(?) AS key WHERE ' + _TO_PRIMARY)
+    parents = [
+        (folded(parent), [quoted(row[2]) for row in rows])
+        for (_, parent), rows in groupby(references, lambda row: row[:2])
+    ]
+    words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
+    return TableKeys(
+        table,
+        columns,
+        range(table in _UNIQUE_KEY_SERVICES, len(columns)),
+        identity,
+        uniques,
+        [(parent, referring) for parent, referring in parents if set(referring) <= set(columns)],
+        automatic,
+        reservable="AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words),
+        has_rowid=not kinds[0][0],
+        has_triggers="TRIGGER" in sql_of,
+    )
+
+
+_TO_PRIMARY = '"to" IS NULL OR "to" IN (SELECT name FROM pragma_table_info(key."table") WHERE pk) ORDER BY id, seq'
+
+
+def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:
+    """Describe a unique index. SQLite reports expressions and the condition only in the text of the definition."""
+    expressions = [quoted(column or "") for column, _ in parts]
+    if definition is not None:
+        outer = list(outer_tokens(definition))
+        opening, closing, *_ = (start for start, token in outer if token.text in {"(", ")"})
+        listed = definition[opening + 1 : closing] + ","
+        written, begin = [], 0
+        for (previous, word), (start, token) in pairwise(outer_tokens(listed)):
+            if token.text == ",":
+                written.append(listed[begin : previous if word.text.upper() in {"ASC", "DESC"} else start])
+                begin = start + 1
+        where = (definition[start + len("WHERE") :] for start, token in outer if token.text.upper() == "WHERE")
+        condition = next(where, "1")
+        expressions = [
+            f"CASE WHEN {condition}\nTHEN {text if column is None else quoted(column)}\nEND"
+            for (column, _), text in zip(parts, written, strict=True)
+        ]
+    return Unique(name, expressions, [collation.upper() for _, collation in parts])
+
+
+def _comparable(value: SQLiteValue, collation: str) -> SQLiteValue:
+    """Return the same result for all values that are equal under a collation."""
+    if isinstance(value, float) and value.is_integer() and abs(value) <= 2**63:
+        return int(value)
+    if not isinstance(value, str) or collation == "BINARY":
+        return value
+    # Under a project's own collation, any two texts may be equal.
+    return {"NOCASE": folded(value), "RTRIM": value.rstrip(" ")}.get(collation, "")

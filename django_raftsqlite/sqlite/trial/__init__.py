@@ -1,0 +1,6 @@
+"""The trial of a transaction before it is replicated. Nothing here can commit.
+
+- ``scratch`` is the connection on which the statements run.
+- ``locking`` checks each statement against the published row locks, and finds the locks that it needs.
+- ``touched_rows`` records the rows that a statement writes.
+"""

@@ -1,0 +1,242 @@
+"""The execution of statements on scratch with regard to row locks: what a statement locks, and whether it waits."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from itertools import islice, pairwise
+from typing import Any, NamedTuple
+
+import apsw
+
+from ..determinism.connections import Connection
+from ..entry import Footprint, Pinned, Result, Row, RowLock, Statement, result_digest
+from ..errors import convert_error
+from ..replay.digest import Recorder
+from ..replay.execution import run
+from ..replay.row_locks import (
+    ADMISSION,
+    CHANGED,
+    EVERYTHING,
+    KEY,
+    LOCKED,
+    MAX_KEYS,
+    WHOLE,
+    Blocked,
+    Holders,
+    blockers,
+    describe,
+    redefined_names,
+)
+from ..sql.classify import FOR_UPDATE_SKIP_LOCKED
+from ..sql.selects import MARKER, LockingSelect, parse_locking_select
+from ..sql.table_keys import TableKeys
+from ..text import DDL, names, outer_tokens, quoted, target_table, traits
+from .touched_rows import KeysOf, TouchedRows
+
+IS_FREE = "_raftsqlite_is_free"
+"""The SQL function of scratch by which SKIP LOCKED leaves rows out."""
+
+_COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY, apsw.SQLITE_CONSTRAINT_ROWID}
+
+
+class Locker(NamedTuple):
+    """A transaction's part in row locking. Every transaction waits for the locks on the rows that it writes.
+
+    A transaction that ``takes_locks`` gets a footprint with each result. An ``exclusive`` one waits for all locks.
+    """
+
+    transaction: str = ""
+    takes_locks: bool = False
+    exclusive: bool = False
+
+
+class Locking:
+    """The runner of one trial's statements, if the transaction takes row locks or others have published some.
+
+    After Blocked, a write may be partly done, and the trial must be rolled back. ``undid_changes`` becomes true when
+    this class has rolled changes back to a savepoint of its own.
+    """
+
+    def __init__(
+        self, connection: Connection, recorder: Recorder, keys_of: KeysOf, locker: Locker, holders: Holders
+    ) -> None:
+        self._connection = connection
+        self._recorder = recorder
+        self._keys_of = keys_of
+        self._locker = locker
+        self._holders = holders
+        self._references: dict[RowLock, None] = {}
+        self._selected: list[TableKeys] = []
+        self.undid_changes = False
+
+    def run(self, statement: Statement) -> Result:
+        """Run a statement. Raises Blocked, and the exceptions of APSW and of user functions."""
+        sql, kind = statement.sql, traits(statement.sql)
+        if kind.dml and target_table(sql).startswith(("sqlite_", "_raftsqlite_")):
+            return run(self._connection, statement)  # the transaction is stepping aside
+        if self._locker.exclusive:
+            self._acquire([EVERYTHING])
+        if kind.dml:
+            return self._write(statement)
+        if kind.verb in DDL:
+            self._acquire(self._whole(redefined_names(sql)))
+        elif kind.verb == "SELECT" and MARKER in sql:
+            return self._select(statement)
+        return run(self._connection, statement)
+
+    def check_references(self) -> None:
+        """Raise Blocked if another transaction has deleted or locked a row to which the trial wrote a reference."""
+        self._wait_for(self._references)
+
+    def is_free(self, number: Any, *key: Any) -> bool:
+        """Return whether a row of the running SELECT's table ``number`` can be locked at once."""
+        table = self._selected[number]
+        return not self._blockers(RowLock(table.name, table.identity.key(key), LOCKED))
+
+    def _write(self, statement: Statement) -> Result:
+        target, takes_locks = target_table(statement.sql), self._locker.takes_locks
+        try:
+            with self._savepoint(keep=True) if takes_locks else nullcontext():  # OR FAIL must leave no unlocked rows
+                result, touched = self._recorded(statement)
+        except apsw.ConstraintError as error:
+            if convert_error(error).code in _COLLISIONS and self._connection.in_transaction:
+                self._wait_for_colliding(statement)
+            raise
+        locks = touched.locks()
+        if self._holders:
+            self._acquire(locks, new={row.lock for row in touched.rows if row.operation == "INSERT"})
+            self._references |= dict.fromkeys(filter(self._blockers, touched.references()))
+            if _may_skip_rows(statement.sql):
+                self._wait_for_colliding(statement)
+        if takes_locks:
+            result.footprint = Footprint(locks, touched.digest, touched.pinned(target, result.rowcount))
+        return result
+
+    def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
+        touched, target = TouchedRows(self._connection, self._keys_of), target_table(statement.sql)
+        return touched.record(lambda: run(self._connection, statement), target, self._recorder.shadow), touched
+
+    def _wait_for_colliding(self, statement: Statement) -> None:
+        """Raise Blocked if a write collided with a row that another transaction has changed or deleted.
+
+        SQLite does not say which row that was, so the write is tried with OR REPLACE, which deletes the row.
+        """
+        locks = [RowLock(target_table(statement.sql), WHOLE, CHANGED)]
+        if not self._blockers(locks[0]):
+            return
+        try:
+            with self._connection.counters.uncounted(), self._savepoint(keep=False):
+                locks = self._recorded(_replacing(statement))[1].locks()
+        except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
+            pass  # the row stays unknown, so any changed row of the table counts
+        self._wait_for(lock._replace(mode=CHANGED) for lock in locks)
+
+    @contextmanager
+    def _savepoint(self, *, keep: bool) -> Iterator[None]:
+        """Undo the changes of the block, unless it succeeds and ``keep`` is true."""
+        connection, kept = self._connection, False
+        connection.execute("SAVEPOINT _raftsqlite_statement")
+        try:
+            yield
+            kept = keep
+        finally:
+            if connection.in_transaction:
+                if not kept:
+                    self.undid_changes = True
+                    connection.execute("ROLLBACK TO _raftsqlite_statement")
+                connection.execute("RELEASE _raftsqlite_statement")
+
+    def _select(self, statement: Statement) -> Result:
+        select = parse_locking_select(statement.sql)
+        tables = [self._keys_of(table) for table in select.locked.values()] if select else [None]
+        self._selected = [table for table in tables if table is not None]
+        if select is None or len(self._selected) < len(tables):
+            locks = self._whole(names(statement.sql))
+            self._acquire(locks)
+            result, checks = run(self._connection, statement), [self._check("SELECT 1", [])]
+        else:
+            result, rows = self._select_with_keys(select, statement)
+            mode = LOCKED if select.no_key else LOCKED | KEY
+            locks = [RowLock(table.name, table.identity.key(key), mode) for table, key in rows]
+            self._acquire(locks)
+            checks = list(self._checks(rows))
+        if self._locker.takes_locks:
+            result.footprint = Footprint(locks, b"", checks)
+        return result
+
+    def _select_with_keys(
+        self, select: LockingSelect, statement: Statement
+    ) -> tuple[Result, list[tuple[TableKeys, Row]]]:
+        """Run a locking read. Return its result, and the table and name of each row that it locks."""
+        keys = [
+            [f"{quoted(alias)}.{column}" for column in table.identity.expressions]
+            for alias, table in zip(select.locked, self._selected, strict=True)
+        ]
+        free = [f"{IS_FREE}({number}, {', '.join(key)})" for number, key in enumerate(keys)]
+        skips = self._holders and FOR_UPDATE_SKIP_LOCKED in statement.sql
+        added = [column for key in keys for column in key]
+        result = run(self._connection, statement._replace(sql=select.extended(added, free if skips else ())))
+        rows = []
+        for row in result.rows:
+            values = iter(row[-len(added) :])
+            rows += [(table, tuple(islice(values, len(table.identity.expressions)))) for table in self._selected]
+        shown = Result((result.columns or ())[: -len(added)], [row[: -len(added)] for row in result.rows])
+        return shown, [(table, key) for table, key in rows if None not in key]
+
+    def _checks(self, rows: list[tuple[TableKeys, Row]]) -> Iterator[Pinned]:
+        """Yield the queries by which a rebase sees that the locked rows are unchanged."""
+        for table in self._selected:
+            keys = iter({key: None for each, key in rows if each is table})
+            while some := list(islice(keys, MAX_KEYS)):
+                order = ", ".join(table.identity.expressions)
+                sql = f"SELECT * FROM {quoted(table.name)} WHERE {table.among(len(some))} ORDER BY {order}"
+                yield self._check(sql, [value for key in some for value in key])
+
+    def _check(self, sql: str, parameters: list[Any]) -> Pinned:
+        return Pinned(sql, parameters, result_digest(0, run(self._connection, Statement(sql, parameters, 0, 0))))
+
+    def _whole(self, candidates: Iterable[str]) -> list[RowLock]:
+        """Return a lock on each of the names that is a table."""
+        return [RowLock(name, WHOLE, LOCKED) for name in sorted(candidates) if self._keys_of(name)]
+
+    def _acquire(self, locks: Sequence[RowLock], new: Collection[RowLock] = ()) -> None:
+        """Raise Blocked at the first lock that is not free.
+
+        The waiter keeps the earlier locks, so that transactions which lock rows in the same order never deadlock. It
+        does not keep the ``new`` rows, whose ids the next INSERT gets.
+        """
+        if not self._holders:
+            return
+        mine = self._holders.get(self._locker.transaction)
+        if self._locker.takes_locks and (mine is None or not (mine.held or (mine.wanted and mine.wanted.mode))):
+            self._wait_for(RowLock(table, WHOLE, ADMISSION) for table in sorted({lock.table for lock in locks}))
+        for place, lock in enumerate(locks):
+            self._wait_for([lock._replace(mode=LOCKED)], (each for each in islice(locks, place) if each not in new))
+
+    def _wait_for(self, requests: Iterable[RowLock], granted: Iterable[RowLock] = ()) -> None:
+        for request in requests:
+            if others := self._blockers(request):
+                raise Blocked(request, list(granted), describe(self._holders, others[0]))
+
+    def _blockers(self, request: RowLock) -> list[str]:
+        return blockers(self._holders, self._locker.transaction, request)
+
+
+def _may_skip_rows(sql: str) -> bool:
+    """Return whether a write may ignore a row that collides with another."""
+    upper = sql.upper()
+    return "IGNORE" in upper or ("CONFLICT" in upper and ("NOTHING" in upper or "WHERE" in upper))
+
+
+def _replacing(statement: Statement) -> Statement:
+    """Return an INSERT or UPDATE with OR REPLACE in place of its own handling of collisions."""
+    sql, parameters = statement[:2]
+    words = [(start, token.text.upper()) for start, token in outer_tokens(sql)]
+    verb = next((place for place, (_, word) in enumerate(words) if word in {"INSERT", "UPDATE"}), 0)
+    rest = words[verb + (3 if words[verb + 1][1] == "OR" else 1)][0]
+    upserts = (start for (start, word), (_, following) in pairwise(words) if (word, following) == ("ON", "CONFLICT"))
+    end = next(upserts, len(sql))
+    if isinstance(parameters, Sequence):
+        parameters = parameters[: len(parameters) - sql.count("?", end)]
+    return statement._replace(sql=f"{sql[: words[verb + 1][0]]} OR REPLACE {sql[rest:end]}", parameters=parameters)
