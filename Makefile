@@ -68,7 +68,7 @@ runbook: $(INSTALLED)  ## docs/runbook.md from top to bottom on loopback, all me
 	RAFTSQLITE_SOAK_SECONDS=60 $(BIN)/python -m pytest tests/process/test_runbook.py --quiet --capture=no
 
 real-deploy: $(INSTALLED)  ## The tutorial and deploy.sh on Debian hosts with real systemd, sshd and pip. Needs root and mmdebstrap.
-	RAFTSQLITE_DEBIAN=$${TMPDIR:-/tmp}/raftsqlite-debian $(BIN)/python -m pytest tests/process/test_real_systemd.py --quiet --capture=no
+	RAFTSQLITE_DEBIAN=$${TMPDIR:-/tmp}/raftsqlite-debian $(BIN)/python -m pytest tests/process/test_real_team.py tests/process/test_real_systemd.py --quiet --capture=no
 
 test-network: $(INSTALLED)  ## Three machines with TLS under faults of the kernel's network: SECONDS=300, SEED=17. Needs root, iproute2 and nftables.
 	unshare --net sh -ec 'nft list ruleset; tc qdisc show'  # fail here, because the tests would be skipped

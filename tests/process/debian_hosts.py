@@ -16,7 +16,7 @@ from pathlib import Path
 from .cluster import ROOT, wait_until
 from .hosts import DEADLINE, Failed, Hosts
 
-PACKAGES = "systemd,dbus,tzdata,openssh-server,openssh-client,rsync,python3,python3-venv,git,haproxy,iproute2,sudo"
+PACKAGES = "systemd,dbus,tzdata,ssh,sudo,rsync,python3,python3-venv,git,haproxy,nginx-light,iproute2"
 WHEELS = ("django-tasks-db", "django-tasks", "gunicorn", "whitenoise", "hatchling", "uvicorn")
 
 HOST = """
@@ -54,7 +54,7 @@ exec env container=other setpriv --bounding-set=-sys_module,-sys_time,-sys_rawio
 def prepare(debian: Path) -> None:
     """Create the Debian directory if missing, and build the wheels of this checkout and of the tutorial."""
     debian.mkdir(exist_ok=True)
-    if not (debian / "key").exists():
+    if not (complete := debian / PACKAGES).exists():
         subprocess.run(["rm", "-rf", debian / "root"], check=True)
         options = [
             "--variant=apt",
@@ -64,10 +64,13 @@ def prepare(debian: Path) -> None:
         subprocess.run(["mmdebstrap", *options, "bookworm", debian / "root"], check=True)
         for name in ("key.pub", "key"):
             (debian / "root" / name).rename(debian / name)
+        (debian / "root/etc/nginx/sites-enabled/default").unlink()
+        complete.touch()
     wheels = debian / "wheels"
     subprocess.run(["rm", "-rf", wheels], check=True)
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--constraint", ROOT / "constraints.txt"]
     subprocess.run([*pip, "--wheel-dir", wheels, f"{ROOT}[certs]", *WHEELS], check=True)
+    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format5/*.whl"), wheels], check=True)
     subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", ROOT, wheels / "raftsqlite.git"], check=True)
 
 

@@ -6,6 +6,8 @@ This module runs as a script, and uses only the standard library.
 
 from __future__ import annotations
 
+import ctypes
+import itertools
 import os
 import pwd
 import select
@@ -35,10 +37,19 @@ READ = {
     *("ExecStart", "ExecReload", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec"),
     "ReadWritePaths",
 }
+LIBRARIES = [
+    path for under in ("lib*", "lib/*") for path in Path("/usr").glob(f"{under}/systemd/libsystemd-shared-*.so")
+]
 
 
 def variables_in(text: str) -> dict[str, str]:
-    return dict(word.split("=", 1) for word in shlex.split(text, comments=True))
+    """Parse an EnvironmentFile with systemd's own code."""
+    systemd, found = ctypes.CDLL(str(LIBRARIES[0])), ctypes.POINTER(ctypes.c_char_p)()
+    with os.fdopen(os.memfd_create("variables"), "wb", buffering=0) as file:
+        file.write(text.encode())
+        assert systemd.load_env_file(None, f"/proc/self/fd/{file.fileno()}".encode(), ctypes.byref(found)) == 0
+    lines = itertools.takewhile(bool, (found[number] for number in itertools.count())) if found else ()
+    return dict(line.decode().split("=", 1) for line in lines if systemd.env_assignment_is_valid(line) & 1)
 
 
 class Unit:

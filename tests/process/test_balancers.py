@@ -88,6 +88,10 @@ class Member:
             while said := request.rfile.readline():
                 request.wfile.write(said)
             return None
+        if request.path == "/pay":
+            return self._reply(request, 503)
+        if request.path.startswith("/static/"):
+            return self._reply(request, 200 if request.path == f"/static/{self.port}.js" else 404)
         serves = self.state == "sound" or (self.state == "no leader" and request.command == "GET")
         return self._reply(request, 200 if serves else 503)
 
@@ -104,11 +108,11 @@ class Site:
         self.members = members
         self.port = port
 
-    def ask(self, method: str = "GET", body: Any = None, **headers: str) -> int:
+    def ask(self, method: str = "GET", body: Any = None, path: str = "/", **headers: str) -> int:
         """The status of a request by a visitor."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=20)
         try:
-            connection.request(method, "/", body, {"Host": "shop.example.com", **headers})
+            connection.request(method, path, body, {"Host": "shop.example.com", **headers})
             return connection.getresponse().status
         finally:
             connection.close()
@@ -222,6 +226,18 @@ def test_without_a_majority_reads_go_on(site: Site) -> None:
         assert site.asked(6) == {200: 6}
 
 
+def test_one_page_with_status_503_leaves_the_others_alone(site: Site) -> None:
+    for _ in range(3):
+        assert site.ask(path="/pay") == 503
+        assert site.asked(3) + site.asked(3, "POST") == {200: 6}
+
+
+def test_a_static_file_that_only_one_member_has_is_found(site: Site) -> None:
+    for member in site.members:
+        assert {site.ask(path=f"/static/{member.port}.js") for _ in range(6)} == {200}
+    assert site.ask(path="/static/missing.js") == 404
+
+
 def test_two_sites_share_the_balancer(site: Site) -> None:
     for host in ("blog.example.com", "WWW.blog.example.com:80"):
         assert site.ask("POST", Host=host) == 200
@@ -230,7 +246,8 @@ def test_two_sites_share_the_balancer(site: Site) -> None:
 
 
 def test_an_upload_above_the_limit_of_its_site_reaches_no_member(site: Site) -> None:
-    assert site.ask("POST", **{"Content-Length": str(LIMIT + 1)}) == 413
+    for length in (LIMIT + 1, 3 * 2**30, 2**32 + 1):
+        assert site.ask("POST", **{"Content-Length": str(length)}) == 413
     with suppress(ConnectionError):  # the answer may come while the body is being sent
         assert site.ask("POST", iter([b"x" * (LIMIT + 1)])) in (411, 413)
     assert sum(site.served("POST")) == 0

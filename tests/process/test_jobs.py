@@ -127,6 +127,24 @@ def test_a_task_whose_worker_was_killed_runs_again(cluster: Cluster, processes: 
 
 
 @pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_task_of_another_release_waits_for_a_worker_that_has_it_but_not_for_ever(
+    cluster: Cluster, processes: Processes
+) -> None:
+    def sql(query: str) -> list[list[str]]:
+        return cluster[0].call("sql", query=query.format("django_tasks_database_dbtaskresult"))
+
+    code = "from tests.process.jobs import *; leave.enqueue(); tick.enqueue(new=1); note.enqueue(1, None)"
+    processes.run(cluster[0], "django", "shell", "--command", code)
+    sql("UPDATE {} SET task_path = 'shop.new' WHERE task_path = 'tests.process.jobs.leave'")
+    processes.run(cluster[0], "django", "raft", "worker", "--batch")
+    assert dict(sql(STATUSES)) == {"READY": 2, "FAILED": 1}, "a TypeError within a task is a failure"
+
+    sql("UPDATE {} SET task_path = 'tests.process.jobs.tick', traceback = 'unknown_since=1' WHERE status = 'READY'")
+    processes.run(cluster[0], "django", "raft", "worker", "--max-tasks=2")
+    assert dict(sql(STATUSES)) == {"SUCCESSFUL": 1, "FAILED": 2}
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
 def test_a_batch_worker_does_not_exit_while_tasks_are_locked(
     cluster: Cluster, processes: Processes, tmp_path: Path
 ) -> None:

@@ -22,10 +22,18 @@ DEPLOY = "sh machines/deploy.sh"
 COMMIT = "git add --all; git -c user.name=owner -c user.email=owner@example.com commit --quiet --message release"
 VALUES = ["p9(e3u!d6s)$xb8y#g2j@f7", "smtp://mail.example.com/?tls=1&timeout=5", "Corner Shop's"]
 
+pytestmark = [
+    pytest.mark.skipif("RAFTSQLITE_DEBIAN" not in os.environ, reason="make real-deploy runs this test"),
+    pytest.mark.timeout(3600),
+]
+
 
 class DebianSite(Site):
+    version = ""
+
     def install(self) -> None:
-        self.type(blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", ""))
+        script = blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", "")
+        self.type(script.replace("[certs]", f"[certs]{self.version}"))
 
     def fails(self, script: str, pattern: str) -> str:
         with pytest.raises(Failed, match=f"(?s){pattern}") as caught:
@@ -126,27 +134,47 @@ def a_new_commit_of_the_same_version(site: DebianSite) -> None:
         site.hosts.run("grep '^# next' /srv/shop/venv/lib/*/site-packages/django_raftsqlite/views.py", on=address)
 
 
-@pytest.mark.skipif("RAFTSQLITE_DEBIAN" not in os.environ, reason="make real-deploy runs this test")
-@pytest.mark.timeout(3600)
-def test_deploys_on_real_systemd_lose_no_request(tmp_path: Path) -> None:
-    debian = Path(os.environ["RAFTSQLITE_DEBIAN"]).absolute()
-    prepare(debian)
+@pytest.fixture(scope="module")
+def debian() -> Path:
+    folder = Path(os.environ["RAFTSQLITE_DEBIAN"]).absolute()
+    prepare(folder)
+    return folder
+
+
+@pytest.fixture
+def site(tmp_path: Path, debian: Path) -> Iterator[DebianSite]:
     with closing(DebianHosts(tmp_path, debian)) as hosts, ExitStack() as stack:
-        site = DebianSite(hosts, stack)
-        site.follow_the_tutorial()
-        site.check("the tutorial")
-        site.type(f"git init --quiet; printf 'venv\\n__pycache__\\n' >.gitignore; {COMMIT}")
-        for step in (
-            a_good_deploy,
-            a_release_that_does_not_load,
-            a_release_whose_web_server_dies,
-            a_release_whose_front_page_fails,
-            a_rollback,
-            variables_and_edits_on_a_machine,
-            a_new_machine,
-            steps.renew_a_certificate,
-            a_lost_disk,
-            a_new_commit_of_the_same_version,
-        ):
-            with requests_succeed(site, step.__name__):
-                step(site)
+        yield DebianSite(hosts, stack)
+
+
+def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianSite) -> None:
+    site.version = "==0.3.0"
+    site.follow_the_tutorial()
+    with requests_succeed(site, "the folder of 0.3.0"):
+        site.type(
+            f"venv/bin/pip install --upgrade django-raftsqlite; venv/bin/pip freeze >requirements.txt; {DEPLOY}"
+        )
+    with requests_succeed(site, "the new folder"):
+        site.type(f"cp -a machines ../old; venv/bin/python manage.py raft init {' '.join(site.machines)}")
+        site.type(f"echo KEY=new >>machines/environment; {DEPLOY}")
+    site.fails("sh ../old/deploy.sh", "Is a directory.*was not changed")
+
+
+def test_deploys_on_real_systemd_lose_no_request(site: DebianSite) -> None:
+    site.follow_the_tutorial()
+    site.check("the tutorial")
+    site.type(f"git init --quiet; printf 'venv\\n__pycache__\\n' >.gitignore; {COMMIT}")
+    for step in (
+        a_good_deploy,
+        a_release_that_does_not_load,
+        a_release_whose_web_server_dies,
+        a_release_whose_front_page_fails,
+        a_rollback,
+        variables_and_edits_on_a_machine,
+        a_new_machine,
+        steps.renew_a_certificate,
+        a_lost_disk,
+        a_new_commit_of_the_same_version,
+    ):
+        with requests_succeed(site, step.__name__):
+            step(site)

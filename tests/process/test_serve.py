@@ -255,6 +255,37 @@ def test_gunicorn_behind_a_script_gets_its_signals_and_a_slow_request_does_not_k
     assert sum("Handling signal: term" in line for line in serve.lines) == 2
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_pause_refuses_new_connections_serves_the_queued_ones_and_lasts_until_a_reload(site: Site) -> None:
+    (port,) = free_ports(1)
+    (site.folder / "app.py").write_text(STREAM)
+    serve = site.raft("serve", "--", "env", "XDG_RUNTIME_DIR=.", "gunicorn", "--bind", f"127.0.0.1:{port}", "app")
+    serve.wait_for("Booting worker")
+    with (
+        closing(HTTPConnection("127.0.0.1", port, timeout=60)) as slow,
+        closing(HTTPConnection("127.0.0.1", port, timeout=60)) as queued,
+    ):
+        slow.request("GET", "/slow")
+        response = slow.getresponse()
+        queued.request("POST", "/")  # the only worker is busy
+        pause = site.raft("serve", "--pause")
+        serve.wait_for("^not serving")
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", port), timeout=60)
+        (site.folder / "finish").touch()
+        assert response.read() == queued.getresponse().read()
+    assert pause.wait() == 0
+    assert psutil.Process(serve.pid).children() == []
+    site.raft("status").wait_for("raft serve was paused")
+
+    site.edit("maths.py", "2 * x", "3 * x")
+    assert json.loads(site.raft("serve", "--reload", "--format=json").wait_for("^{"))["needs_restart"]
+    site.edit("maths.py", "3 * x", "2 * x")
+    since = len(serve.lines)
+    os.kill(serve.pid, signal.SIGHUP)
+    serve.wait_for("Booting worker", since=since)
+
+
 def test_a_closed_log_pipe_ends_neither_the_nodes_nor_a_child(site: Site) -> None:
     """``head`` reads the first line only. The child writes, and dies once, which raft serve announces."""
     script = "echo line >&2; [ -e once ] && echo line && touch twice && exec sleep 600; touch once"

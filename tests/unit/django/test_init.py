@@ -151,6 +151,25 @@ def test_the_folder_of_one_site_is_not_used_for_another_or_without_its_authority
     assert not (folder / "10.0.0.4").exists()
 
 
+def test_the_settings_module_is_named_and_changes_only_on_request(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "use the settings shop.settings." in init(*THREE)
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.dev")
+    with pytest.raises(CommandError, match=r"Add --settings shop\.settings,"):
+        init(*THREE)
+    init(*THREE, "--settings", "shop.dev")
+    assert "=shop.dev\n" in (folder / "10.0.0.1/member.env").read_text()
+
+
+def test_a_folder_that_git_ignored_entirely_stays_ignored(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr("django_raftsqlite.management.init.site_plan.GITIGNORE", "*\n")
+        init(*THREE)
+    init(*THREE)
+    assert (folder / ".gitignore").read_text() == "*\n"
+
+
 def test_all_machines_can_be_replaced_and_the_edits_stay(folder: Path) -> None:
     init(*THREE)
     (folder / "environment").write_text("MINE=1")

@@ -1,0 +1,62 @@
+"""What ``deploy.sh`` refuses before it changes a machine, and what it keeps. One host, whose service never starts."""
+
+from __future__ import annotations
+
+import pytest
+
+from .hosts import Failed
+from .test_whole_stack import FIRST, Site, site  # noqa: F401
+
+DEPLOY = "sh machines/deploy.sh --no-start"
+SETTINGS = """
+INSTALLED_APPS = ["django_raftsqlite"]
+DATABASES["default"]["ENGINE"] = "django_raftsqlite"
+DEBUG, STATIC_ROOT, MIDDLEWARE = False, BASE_DIR / "static", []
+"""
+SITE = f"""
+echo 'urlpatterns = []' >shop/urls.py; echo django==5.2 >requirements.txt
+mkdir static; touch static/a.0123456789ab.js
+venv/bin/python manage.py raft init {FIRST}
+echo 'export KEY=leaked' >>machines/environment
+printf 'local.py\\n*.env\\n' >.gitignore; git init --quiet; git add --all
+"""
+ACCIDENTS = {
+    "echo DEBUG = True >>shop/settings.py": "shop.settings has DEBUG = True.*--debug",
+    "rm -r static": "lacks all files.*--no-static",
+    "mkdir shop/static; touch shop/static/new.js": "lacks new.js",
+    "touch shop/local.py": "git ignores shop/local.py.*--ignored-files",
+    "echo KEY=leaked >machines/environment": "drop MAIL, bring back an earlier KEY.*--secrets",
+    "sed -i '3i Restrat=no' machines/shop.service": "shop.service, line 3: Unknown",
+    "sed -i '/^ExecStart/s/$/ # more/' machines/shop.service": r"shop.service, line \d+: move the comment",
+    "sed -i '2i notes # mine' machines/exclude": "exclude, line 2: move the comment",
+    f"sed -i '2i # mine' machines/{FIRST}/machine.json": "machine.json, line 2",
+}
+
+
+@pytest.mark.timeout(600)
+def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Site) -> None:  # noqa: F811
+    def installed() -> str:
+        return site.hosts.run("cat /etc/shop/* | cksum; find /srv/shop -type f | sort | xargs cksum", on=FIRST)
+
+    site.buy(FIRST)
+    site.hosts.run("mkdir shop")
+    site.install()
+    site.type("venv/bin/django-admin startproject shop .")
+    site.hosts.write("/root/shop/shop/settings.py", SETTINGS)
+    site.type(f"{SITE}{DEPLOY}")
+    site.type(f"printf 'KEY=renewed\\nMAIL=1\\n' >machines/environment; mv static/a.* static/b.js; {DEPLOY}")
+    before = installed()
+    assert "a.0123456789ab.js" in before, "the previous release's pages may still ask for it"
+
+    for change, message in ACCIDENTS.items():
+        with pytest.raises(Failed, match=f"(?s){message}.*was not changed"):
+            site.type(f"rm -rf ../copy; cp -a . ../copy; cd ../copy; {change}; {DEPLOY}")
+    assert installed() == before
+
+    site.type("git clean -qfX; test ! -e machines/environment; test ! -e machines/authority.key")
+    site.type(f"echo DEBUG = True >>shop/settings.py; touch shop/local.py; {DEPLOY} --debug --ignored-files")
+    site.type(f"touch notes; printf ' notes \\r\\n' >>machines/exclude; {DEPLOY}")
+    site.hosts.run("grep KEY=renewed /etc/shop/environment; test ! -e /srv/shop/notes", on=FIRST)
+    assert "a.0123456789ab.js" not in installed()
+    with pytest.raises(Failed, match=r"git ignores shop/local\.py"):
+        site.type(f"rm shop/local.py; {DEPLOY}")

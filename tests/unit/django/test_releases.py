@@ -1,0 +1,46 @@
+"""When a machine's release keeps ``raft serve`` from running its children."""
+
+from __future__ import annotations
+
+import pytest
+
+from django_raftsqlite.management.serve import release_check
+from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
+
+
+@pytest.fixture
+def obstacle(tmp_path, monkeypatch):
+    """A function that asks one check, given the text of this machine's release and of those that it hears."""
+    monkeypatch.setenv(RELEASE_FILE, str(tmp_path / "release"))
+    check = release_check.ReleaseCheck()
+
+    def ask(own, *others):
+        (tmp_path / "release").write_text(own)
+        releases = [{"number": int(each[0]), "id": each[2:]} if each else None for each in others]
+        members = [{"reachable": True, "heard": 0.1, "release": each} for each in releases]
+        status = {"leader": "other" if others else None, "ready": bool(others), "members": members}
+        monkeypatch.setattr(release_check, "node_status", lambda _alias: status)
+        return check.obstacle()
+
+    return ask
+
+
+@pytest.mark.parametrize(
+    "releases",
+    [("1 a", "1 trial"), ("1 a", "2 a"), ("1 a", "2 a", "2 trial"), ("2 b", "1 a"), ("", "2 b"), ("1 a", "")],
+)
+def test_a_machine_serves_unless_a_later_deploy_has_brought_other_code(obstacle, releases):
+    assert obstacle(*releases) is None
+
+
+def test_a_machine_that_missed_a_deploy_serves_nothing_until_it_has_the_release(obstacle):
+    assert obstacle("1 a") == release_check.STARTING
+    assert "missed a deploy" in obstacle("1 a", "2 b")
+    assert "missed a deploy" in obstacle("1 a"), "losing the connection changes nothing"
+    assert obstacle("2 b", "2 b") is None
+
+
+def test_a_machine_that_hears_no_member_serves_after_a_while(obstacle, monkeypatch):
+    later = release_check.monotonic() + release_check.START_SECONDS
+    monkeypatch.setattr(release_check, "monotonic", lambda: later)
+    assert obstacle("1 a") is None
