@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.postgresql import PostgresqlGroup, installed_programs
+from tests.support.postgresql import Postgresql, running_postgresql
 
 from .cluster import ROOT, TESTPROJECT
 
@@ -25,14 +25,10 @@ print(last, Order.objects.create(customer="first of the new times").pk)
 
 
 @pytest.fixture
-def postgresql(tmp_path: Path) -> Iterator[PostgresqlGroup]:
+def postgresql() -> Iterator[Postgresql]:
     """One server, whose data ends with the test."""
-    server = PostgresqlGroup(tmp_path, standbys=0)
-    try:
-        server.start()
+    with running_postgresql() as server:
         yield server
-    finally:
-        server.close()
 
 
 def manage(data: Path, *words: str, **environment: str) -> str:
@@ -62,9 +58,8 @@ def objects(path: Path) -> dict[tuple[str | None, str | None], str]:
     return {(each.get("model"), each.get("pk")): ET.tostring(each, encoding="unicode").strip() for each in found}
 
 
-@pytest.mark.skipif(installed_programs() is None, reason="no PostgreSQL here")
 def test_the_shop_moves_over_to_postgresql_with_its_rows_and_keys(
-    tmp_path: Path, postgresql: PostgresqlGroup
+    tmp_path: Path, postgresql: Postgresql
 ) -> None:
     commands = documented()
     assert set(commands) == {"dumpdata", "migrate", "loaddata"}

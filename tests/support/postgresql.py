@@ -1,0 +1,34 @@
+"""A real PostgreSQL on loopback, for tests that compare with it or move data to it."""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from benchmarks.postgresql import PostgresqlGroup, installed_programs
+
+
+class Postgresql(PostgresqlGroup):
+    """A server on which each test can have a database of its own."""
+
+    def new_database(self) -> dict[str, str]:
+        """Create an empty database, and return its entry for Django's ``DATABASES``."""
+        name = f"test_{secrets.token_hex(4)}"
+        self._ask(f"create database {name}")
+        client = {key: self.environment[f"PG{key}"] for key in ("HOST", "PORT", "USER", "PASSWORD")}
+        return {"ENGINE": "django.db.backends.postgresql", "NAME": name, **client}
+
+
+@contextmanager
+def running_postgresql() -> Iterator[Postgresql]:
+    """Run one server until the block ends, and then delete its data. Skip the test if PostgreSQL is not installed."""
+    if installed_programs() is None:
+        pytest.skip("PostgreSQL is not installed")
+    with closing(Postgresql(Path(tempfile.gettempdir()), standbys=0)) as server:
+        server.start()
+        yield server
