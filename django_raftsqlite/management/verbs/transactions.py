@@ -1,4 +1,4 @@
-"""``manage.py raft transactions`` lists the transactions that hold the write lease or wait for it."""
+"""``manage.py raft transactions`` lists the transactions that hold or await the write lease or row locks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "transactions",
-        help="list the transactions of all nodes that hold the write lease or wait for it",
+        help="list the transactions of all nodes that hold or await the write lease or row locks",
     )
     add_format(parser)
     add_database(parser)

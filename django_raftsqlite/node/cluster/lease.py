@@ -382,7 +382,7 @@ class LeaseQueue:
 
     def _due(self, turn: Turn) -> float:
         """Return the time at which an idle holder is asked to step aside: after one long pause, or many short."""
-        in_all = max(turn.used, turn.wanted_since) + 2 * max(turn.pause, MAX_PAUSE_SECONDS) - turn.idled
+        in_all = max(turn.used, turn.wanted_since) + max(turn.pause, 2 * MAX_PAUSE_SECONDS) - turn.idled
         return min(turn.used + turn.pause, in_all, self._limit(turn))
 
     def _blocking_holder(self) -> Turn | None:

@@ -15,6 +15,7 @@ from django.db.models import F
 from django.db.transaction import TransactionManagementError
 from django.test import TestCase
 from ledger.models import Account, Event
+from shop.models import Order, OrderLine, Product
 
 from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable, retry
 from django_raftsqlite import exceptions as driver
@@ -400,3 +401,67 @@ def test_a_plain_loop_in_asynchronous_code_is_refused() -> None:
 
     with pytest.raises(SynchronousOnlyOperation, match="async for attempt"):
         run(block())
+
+
+# The ids of a failed attempt ----------------------------------------------------------------------------------
+
+
+def retried(first, second, between=list, on=TransactionConflict):
+    """Run ``first`` in an attempt that fails, and ``second`` in the next."""
+    for attempt in retry(on=on):
+        with attempt, transaction.atomic():
+            if attempt.number == 1:
+                first()
+                raise on("the leader was killed")
+            second()
+        if attempt.failed:
+            between()
+
+
+def texts():
+    return list(Event.objects.values_list("text", flat=True))
+
+
+def test_the_ids_of_a_failed_attempt_are_reserved_before_the_next(elsewhere) -> None:
+    event = Event(text="mine")
+    retried(event.save, lambda: (elsewhere(lambda: Event.objects.create(text="other")), event.save()))
+    assert texts() == ["mine", "other"]
+
+
+@pytest.mark.parametrize("on", [TransactionConflict, LeaseTimeout])
+@pytest.mark.parametrize("insert", [Event.save, lambda event: Event.objects.bulk_create([event])])
+@pytest.mark.parametrize(
+    "use",
+    [Event.save, Event.delete, Event.refresh_from_db, lambda event: Event.objects.bulk_update([event], ["text"])],
+)
+def test_an_object_whose_id_another_row_has_taken_is_refused(on, insert, use) -> None:
+    event = Event(text="mine")
+    with pytest.raises(TransactionConflict, match="another row has got that id"):
+        retried(lambda: insert(event), lambda: use(event), lambda: Event.objects.create(text="other"), on)
+    assert texts() == ["other"]
+
+
+def test_a_child_that_holds_a_taken_id_is_refused() -> None:
+    line = OrderLine(product=Product.objects.create(price=1), quantity=1, unit_price=1)
+
+    def place():
+        line.order_id = Order.objects.create(customer="mine").pk
+
+    with pytest.raises(TransactionConflict, match="shop_order"):
+        retried(place, line.save, lambda: Order.objects.create(customer="other"))
+    assert not OrderLine.objects.exists()
+
+
+def test_a_block_that_builds_its_objects_is_repeated_although_their_ids_were_taken() -> None:
+    def create():
+        Event.objects.create(text="mine").save()
+
+    retried(create, create, lambda: Event.objects.create(text="other"))
+    assert texts() == ["other", "mine"]
+
+
+def test_an_object_keeps_a_primary_key_of_its_own() -> None:
+    key = Event.objects.create(text="before").pk + 5
+    event = Event(pk=key, text="mine")
+    retried(event.save, event.save, lambda: Event.objects.create(pk=key + 1, text="other"))
+    assert Event.objects.get(pk=key).text == "mine"

@@ -1,0 +1,321 @@
+"""READ COMMITTED on a real node: which statements wait for which, and what a transaction commits afterwards."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi.errors import borrowed
+from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict
+from django_raftsqlite.gateway.batches import sender
+from django_raftsqlite.node.api import Ended, NodeConfig
+from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.replay import row_locks
+from django_raftsqlite.sqlite.replay.locks import LockAction
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
+from django_raftsqlite.sqlite.sql.selects import locking_options
+from django_raftsqlite.sqlite.trial import locking, touched_rows
+from tests.support.deadlines import scaled
+from tests.support.nodes import eventually
+
+SCHEMA = """
+BEGIN;
+CREATE TABLE item (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, n INTEGER DEFAULT 0);
+CREATE TABLE line (id INTEGER PRIMARY KEY AUTOINCREMENT, item REFERENCES item (id) DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE part (id INTEGER PRIMARY KEY AUTOINCREMENT, line REFERENCES line ON DELETE CASCADE, n);
+CREATE INDEX part_line ON part (line);
+CREATE TABLE "Übung" (code TEXT PRIMARY KEY, twice AS (2 * n) UNIQUE, mail, nick COLLATE NOCASE UNIQUE, n, live);
+CREATE UNIQUE INDEX by_mail ON "Übung" ((lower("mail")) DESC) WHERE "live";
+CREATE TABLE pair (a, b, n, PRIMARY KEY (b, a)) WITHOUT ROWID;
+CREATE TABLE keyless (n);
+CREATE TABLE page (id INTEGER PRIMARY KEY AUTOINCREMENT, body);
+CREATE VIRTUAL TABLE search USING fts5 (body);
+CREATE TRIGGER searchable AFTER INSERT ON page BEGIN INSERT INTO search (rowid, body) VALUES (NEW.id, NEW.body); END;
+CREATE TABLE unrelated (n);
+INSERT INTO item (name) VALUES ('a'), ('b'), ('c');
+INSERT INTO line (item) VALUES (1);
+INSERT INTO part (line) VALUES (1);
+INSERT INTO pair VALUES (1, 2, 0), (2, 1, 0);
+INSERT INTO keyless VALUES (1), (2);
+COMMIT;
+"""
+FIRST, SECOND = "UPDATE item SET n = n + 1 WHERE id = 1", "UPDATE item SET n = n + 1 WHERE id = 2"
+JOINED = 'SELECT line.id FROM line INNER JOIN "item" T2 ON (line.item = T2.id) ORDER BY 1 ' + FOR_UPDATE
+MANY = (
+    "WITH RECURSIVE c(i) AS (SELECT 1 UNION SELECT i + 1 FROM c WHERE i < 1500) INSERT INTO item (n) SELECT i FROM c"
+)
+
+
+class Site:
+    def __init__(self, node, stack):
+        self.node, self.stack = node, stack
+        self.pool = stack.enter_context(ThreadPoolExecutor(4))
+        self.plain = self.connect()
+        self.plain.executescript(SCHEMA)
+
+    def connect(self):
+        connection = dbapi.Connection(self.node, timeout=scaled(5))
+        self.stack.callback(connection.close)
+        return connection
+
+    def begin(self, *statements):
+        """Return a transaction that has run the statements, and has then let another writer pass."""
+        connection = self.connect()
+        connection.read_committed = True
+        for sql in ("BEGIN", *statements):
+            connection.execute(sql).fetchall()
+        self.rows("INSERT INTO unrelated VALUES (1)")
+        return connection
+
+    def rows(self, sql):
+        return self.plain.execute(sql).fetchall()
+
+    def holders(self):
+        with borrowed(self.node.readers) as reader:
+            return row_locks.read_holders(reader)
+
+    def start(self, function, *arguments):
+        """Call a function in another thread, and return its future when it has ended or waits for a row."""
+
+        def waiting():
+            holders = self.holders()
+            return sum(bool(row_locks.waits_for(holders, name)) for name in holders)
+
+        before, future = waiting(), self.pool.submit(function, *arguments)
+        eventually(lambda: future.done() or waiting() > before, "the call ends or waits")
+        return future
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
+    node = ProcessNode(
+        NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False, apply_timeout=1)
+    )
+    with ExitStack() as stack:
+        stack.callback(node.close)
+        yield Site(node, stack)
+
+
+def person(**values):
+    return f"INSERT INTO Übung ({', '.join(values)}) VALUES ({', '.join(map(repr, values.values()))})"
+
+
+@pytest.mark.parametrize(
+    ("held", "other", "outcome"),
+    [
+        (FIRST, FIRST, 1),
+        ("UPDATE item SET n = n WHERE id = 1", FIRST, 1),
+        (f"SELECT n FROM item WHERE id = 1 {FOR_UPDATE}", FIRST, 1),
+        (JOINED, FIRST, 1),
+        (f"SELECT DISTINCT n FROM item WHERE id = 1 {FOR_UPDATE}", SECOND, 1),
+        (MANY, SECOND, 1),
+        ("DELETE FROM item WHERE id = 2", SECOND, 0),
+        ("INSERT OR REPLACE INTO item (name) VALUES ('b')", SECOND, 0),
+        ("DELETE FROM item WHERE id = 2", "INSERT INTO item (name) VALUES ('b')", 1),
+        ("UPDATE item SET name = 'x' WHERE id = 2", "INSERT OR IGNORE INTO item (name) VALUES ('b')", 1),
+        ("DELETE FROM item WHERE id = 2", "INSERT INTO item (name) VALUES ('b') ON CONFLICT DO NOTHING", 1),
+        ("INSERT INTO item (name) VALUES ('x')", "UPDATE item SET name = 'x' WHERE id = 1", IntegrityError),
+        ("DELETE FROM item WHERE id = 2", "INSERT INTO line (item) VALUES (2)", IntegrityError),
+        ("UPDATE part SET n = 1", "DELETE FROM line", 1),
+        (person(code="a"), person(code="a"), IntegrityError),
+        (person(code="a", nick="Al"), person(code="b", nick="aL"), IntegrityError),
+        (person(code="a", n=1), person(code="b", n=1.0), IntegrityError),
+        (person(code="a", mail="A@x", live=1), person(code="b", mail="a@X", live=1), IntegrityError),
+        ("UPDATE pair SET n = 1 WHERE a = 1", "DELETE FROM pair WHERE n = 0 AND a = 1", 0),
+        ("UPDATE pair SET n = n WHERE a = 1", "DELETE FROM pair WHERE a = 1", 1),
+        ("INSERT INTO keyless VALUES (3)", "INSERT INTO keyless VALUES (4)", 1),
+        ("UPDATE keyless SET n = CAST(x'ff' AS TEXT) WHERE n = 1", "DELETE FROM keyless WHERE n = 1", 0),
+        (FIRST, "ALTER TABLE item ADD COLUMN more", -1),
+    ],
+)
+def test_a_write_waits_for_the_holder_and_then_runs_on_the_new_state(site, held, other, outcome):
+    holder = site.begin(held)
+    waiter = site.start(site.connect().execute, other)
+    assert not waiter.done()
+    holder.commit()
+    assert (type(waiter.exception()) if waiter.exception() else waiter.result().rowcount) == outcome
+    eventually(lambda: not site.holders(), "no lock is left")
+
+
+@pytest.mark.parametrize(
+    ("held", "other"),
+    [
+        (FIRST, SECOND),
+        (FIRST, "INSERT INTO line (item) VALUES (1)"),
+        (FIRST, "INSERT OR IGNORE INTO item (name) VALUES ('b')"),
+        (FIRST, "UPDATE item SET n = raftsqlite_time() WHERE id = 2"),
+        (FIRST, "VACUUM"),
+        (f"SELECT n FROM item ORDER BY id DESC LIMIT 1 {FOR_UPDATE}", "INSERT INTO item (name) VALUES ('x')"),
+        (JOINED + locking_options(['"line"'], no_key=False), FIRST),
+        (JOINED + locking_options([], no_key=True), "INSERT INTO line (item) VALUES (1)"),
+        ("INSERT INTO item (name) VALUES (NULL)", "INSERT INTO item (name) VALUES (NULL)"),
+        ("INSERT INTO item (n) SELECT count(*) FROM item", "INSERT INTO item DEFAULT VALUES"),
+        (person(code="a", mail="a", live=0), person(code="b", mail="a", live=1)),
+        ("UPDATE pair SET n = 1 WHERE a = 1", "DELETE FROM pair WHERE a = 2"),
+        ("UPDATE keyless SET n = 5 WHERE n = 1", "DELETE FROM keyless WHERE n = 2"),
+        ("INSERT INTO page (body) VALUES ('one')", "INSERT INTO page (body) VALUES ('two')"),
+    ],
+)
+def test_a_write_of_other_rows_passes(site, held, other):
+    holder = site.begin(held)
+    site.start(site.connect().execute, other).result(0)
+    holder.commit()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "UPDATE item SET n = n + 1",
+        "UPDATE item SET n = (SELECT count(*) FROM item) WHERE id = 1",
+        "DELETE FROM item WHERE id > 1",
+        "DELETE FROM item WHERE name = 'later'",
+        "INSERT INTO item (name) VALUES ('a'), ('x') ON CONFLICT (name) DO UPDATE SET n = 5",
+        "INSERT OR IGNORE INTO item (name) VALUES ('a'), ('x'), ('b')",
+    ],
+)
+def test_a_transaction_commits_the_changes_that_it_saw_and_leaves_later_rows_alone(site, sql):
+    holder = site.begin(sql)
+    seen = holder.execute("SELECT * FROM item").fetchall()
+    seen += site.rows("INSERT INTO item (name) VALUES ('later') RETURNING *")
+    assert holder.execute("SELECT * FROM item").fetchall() == seen
+    holder.commit()
+    assert site.rows("SELECT * FROM item") == seen
+
+
+def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):
+    reader = site.begin()
+    for expected in range(3):
+        assert reader.execute("SELECT n FROM item WHERE id = 2").fetchall() == [(expected,)]
+        site.rows(SECOND)
+        reader.execute(FIRST)
+    reader.commit()
+
+
+def test_nowait_fails_and_skip_locked_skips_only_for_locked_rows(site):
+    holder, other = site.begin(FIRST), site.begin()
+    with pytest.raises(LeaseTimeout, match=r"NOWAIT.*UPDATE item"):
+        other.execute(f"SELECT * FROM item {FOR_UPDATE_NOWAIT}")
+    assert other.execute(f"SELECT name FROM item WHERE id = 2 {FOR_UPDATE_NOWAIT}").fetchall() == [("b",)]
+    take = f"SELECT name FROM item WHERE n = ? OR n = 9 ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}"
+    assert [site.begin().execute(take, (0,)).fetchall() for _ in range(2)] == [[("c",)], []]
+    holder.commit()
+    other.commit()
+
+
+def test_a_rollback_to_a_savepoint_frees_its_rows_and_keeps_the_others(site):
+    holder = site.begin("SAVEPOINT a", FIRST, "SAVEPOINT b", SECOND)
+    first, second = (site.start(site.connect().execute, sql) for sql in (FIRST, SECOND))
+    holder.execute("ROLLBACK TO b")
+    assert second.result().rowcount == 1 and not first.done()
+    holder.execute("RELEASE a")
+    holder.commit()
+    first.result()
+    assert site.rows("SELECT n FROM item ORDER BY id") == [(2,), (1,), (0,)]
+
+
+def test_a_failed_statement_leaves_no_rows(site):
+    holder = site.begin(FIRST)
+    with pytest.raises(IntegrityError):
+        holder.execute("INSERT OR FAIL INTO item (name) VALUES ('x'), ('a')")
+    holder.commit()
+    assert site.rows("SELECT count(*), sum(n) FROM item") == [(3, 1)]
+
+
+def test_a_parent_that_was_deleted_before_the_commit_is_an_integrity_error(site):
+    child = site.begin("INSERT INTO line (item) VALUES (2)")
+    site.rows("DELETE FROM item WHERE id = 2")
+    with pytest.raises(IntegrityError):
+        child.commit()
+
+
+def test_a_waiter_keeps_the_rows_before_the_one_that_it_waits_for(site):
+    holder, both = site.begin(SECOND), site.begin()
+    waiter = site.start(both.execute, f"SELECT n FROM item ORDER BY id {FOR_UPDATE}")
+    late = site.start(site.connect().execute, FIRST)
+    holder.commit()
+    assert waiter.result().fetchall() == [(0,), (1,), (0,)] and not late.done()
+    both.commit()
+    late.result()
+
+
+def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site):
+    holder, other = site.begin(FIRST), site.begin()
+    with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
+        other.execute(FIRST)
+    assert holder.transaction._id in str(raised.value) and other.transaction._id in str(raised.value)
+    holder.commit()
+
+
+def test_an_immediate_transaction_waits_for_all_holders_and_new_ones_wait_behind_it(site):
+    holder, late, immediate = site.begin(FIRST), site.begin(), site.connect()
+    immediate.execute("BEGIN IMMEDIATE")
+    read = site.start(immediate.execute, "SELECT sum(n) FROM item")
+    write = site.start(late.execute, SECOND)
+    holder.execute(SECOND)
+    holder.commit()
+    assert read.result().fetchall() == [(2,)] and not write.done()
+    immediate.commit()
+    write.result()
+
+
+def test_a_serializable_transaction_that_waits_keeps_its_ids(site):
+    holder, other = site.begin(FIRST), site.connect()
+    other.execute("BEGIN")
+    assert other.execute("INSERT INTO line (item) VALUES (2) RETURNING id").fetchall() == [(2,)]
+    waiter = site.start(other.execute, FIRST)
+    assert site.rows("INSERT INTO line (item) VALUES (3) RETURNING id") == [(3,)]
+    holder.commit()
+    waiter.result()
+    other.commit()
+
+
+def test_queued_batches_wait_in_their_order(site):
+    holder, queue = site.begin(FIRST), sender(site.node, scaled(5))
+    writes = ["UPDATE item SET n = n * 10 WHERE id = 1", "UPDATE item SET n = n + 2"]
+    sent = site.start(lambda: [each.result() for each in [queue.send([(sql, ())]) for sql in writes]])
+    assert site.rows("SELECT sum(n) FROM item") == [(0,)]
+    holder.commit()
+    sent.result()
+    assert site.rows("SELECT n FROM item WHERE id = 1") == [(12,)]
+
+
+def test_a_transaction_that_has_lost_its_locks_conflicts_even_if_its_rows_are_unchanged(site):
+    holder = site.begin(f"SELECT n FROM item WHERE id = 1 {FOR_UPDATE}")
+    site.node.request_lock(row_locks.claim_request(LockAction.RELEASE, holder.transaction._id), timeout=scaled(5))
+    with pytest.raises(TransactionConflict, match="row locks expired"):
+        holder.commit()
+
+
+@pytest.mark.parametrize("sql", [FIRST, "UPDATE item SET n = n", f"SELECT id FROM item {FOR_UPDATE}"])
+def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, monkeypatch, sql):
+    holder = site.begin(sql)
+    monkeypatch.setattr(locking, "blockers", lambda *_: [])
+    site.rows(FIRST)
+    with pytest.raises(TransactionConflict):
+        holder.commit()
+
+
+def test_a_transaction_whose_changes_are_too_large_to_check_keeps_its_turn(site, monkeypatch):
+    holder = site.begin()
+    monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
+    holder.execute(FIRST)
+    site.plain.timeout = 0.2
+    with pytest.raises(LeaseTimeout, match="write lease"):
+        site.rows(SECOND)
+    holder.commit()
+
+
+def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(site):
+    holder = site.begin(FIRST)
+    waiter, name = site.start(site.connect().execute, FIRST), holder.transaction._id
+    expected = {"idle, with row locks", f"waiting for a row of {name}"}
+    eventually(lambda: {each["state"] for each in site.node.status()["transactions"]} == expected, "both are listed")
+    assert site.node.status()["locks"] == []
+    site.node.backend().end_transaction(name, "a test", timeout=scaled(5))
+    assert waiter.result().rowcount == 1
+    with pytest.raises(Ended):
+        holder.commit()

@@ -1,0 +1,86 @@
+"""OPTIONS["isolation_level"], and the package's services within a transaction at READ COMMITTED."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connection, transaction
+from ledger.models import Account
+
+from django_raftsqlite import TransactionConflict, notices, reads
+from django_raftsqlite.configuration import configure
+from django_raftsqlite.gateway.connections import serializable
+from django_raftsqlite.keys import Namespace
+
+IsolationLevel = IntEnum("IsolationLevel", "READ_UNCOMMITTED READ_COMMITTED REPEATABLE_READ SERIALIZABLE")
+
+
+def configured(**options):
+    found = configure("default", {**connection.settings_dict, "OPTIONS": options})
+    return found.read_committed, found.transaction_mode, found.reads.level
+
+
+@pytest.fixture
+def read_committed(database):
+    database.ensure_connection()
+    database.connection.read_committed = True
+
+
+@pytest.mark.parametrize("level", ["read committed", "READ Committed", IsolationLevel.READ_COMMITTED])
+def test_read_committed_changes_the_defaults_of_the_mode_and_the_read_level(level):
+    assert configured(isolation_level=level) == (True, "CONCURRENT", "leader")
+    chosen = configured(isolation_level=level, reads="request", transaction_mode="IMMEDIATE")
+    assert chosen == (True, "IMMEDIATE", "request")
+
+
+@pytest.mark.parametrize("level", ["Serializable", IsolationLevel.SERIALIZABLE, None])
+def test_serializable_is_the_default(level):
+    assert configured(isolation_level=level) == configured() == (False, None, "local")
+
+
+@pytest.mark.parametrize("level", ["repeatable read", IsolationLevel.REPEATABLE_READ, "IMMEDIATE", 2])
+def test_any_other_level_gets_an_error_that_names_the_two(level):
+    with pytest.raises(ImproperlyConfigured, match=r'(?s)isolation_level.*"serializable".*"read committed"'):
+        configured(isolation_level=level)
+
+
+def test_a_transaction_asks_the_leader_even_with_local_reads(read_committed, monkeypatch):
+    barriers = []
+    monkeypatch.setattr(connection.connection.node, "read_barrier", lambda **_: barriers.append(1))
+    with reads("local"):
+        Account.objects.count()
+        assert not barriers
+        with transaction.atomic():
+            Account.objects.count()
+    assert len(barriers) == 1
+
+
+def test_notices_arrive_in_the_order_of_their_commits(read_committed, elsewhere):
+    notices.notify("levels", "creates the table")
+    with transaction.atomic():
+        notices.notify("levels", "committed last")
+        elsewhere(lambda: notices.notify("levels", "committed first"))
+    with connection.cursor() as cursor:
+        newest = cursor.execute("SELECT payload FROM raftsqlite_notices ORDER BY id DESC LIMIT 2").fetchall()
+    assert newest == [('"committed last"',), ('"committed first"',)]
+
+
+def test_a_new_key_blocks_no_other_key(read_committed, elsewhere):
+    keys = Namespace("levels")
+    keys.set("old", 1)
+    with transaction.atomic():
+        assert (keys.incr("new"), keys.incr("new"), keys.incr("old")) == (1, 2, 2)
+        elsewhere(lambda: keys.set("other", 5, ttl=600))
+    assert [keys.get(each) for each in ("new", "old", "other")] == [2, 2, 5]
+    for each in ("new", "old", "other"):
+        keys.delete(each)
+
+
+def test_a_services_own_transaction_is_serializable(read_committed, elsewhere):
+    with pytest.raises(TransactionConflict), serializable(connection), transaction.atomic():
+        Account.objects.count()
+        elsewhere(lambda: Account.objects.create(name="other"))
+        Account.objects.create(name="mine")
+    assert connection.connection.read_committed
