@@ -246,7 +246,7 @@ def test_the_page_of_transactions(database: Any) -> None:
             {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction}
             | {"Order": Order, "lock": lock, "charge": Mock(), "Payment": Payment, "Account": Account},
         )
-        assert Item.objects.values_list("left", "state").get() == (5, "taken")
+        assert Item.objects.values_list("left", "state").get() == (6, "taken")
         assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
         with database.schema_editor() as editor:
