@@ -124,16 +124,16 @@ class Footprint(NamedTuple):
 class Result:
     """The result of a statement. ``columns`` is None for a kind of statement that returns no rows.
 
-    ``rowcount`` is -1 if PEP 249 defines no count. ``lastrowid`` is None unless a row was inserted. Only scratch
-    sets ``new_ids`` and ``footprint``, which are never stored.
+    ``rowcount`` is -1 if PEP 249 defines no count. ``lastrowid`` is None unless a row was inserted.
     """
 
     columns: tuple[Column, ...] | None = None
     rows: list[Row] = field(default_factory=list)
     rowcount: int = -1
     lastrowid: int | None = None
-    new_ids: NewIds | None = field(default=None, compare=False)
-    footprint: Footprint | None = field(default=None, compare=False)
+    # Only scratch sets these two, and they are never stored.
+    new_ids: NewIds | None = field(default=None, compare=False, repr=False)
+    footprint: Footprint | None = field(default=None, compare=False, repr=False)
 
 
 Answer = Result | StatementError
