@@ -331,7 +331,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def commit_may_advance(self) -> bool:
         """Return whether this member leads and a majority has stored an entry beyond the commit index."""
-        if not self.is_leader:
+        if not self.is_leader or self.log.last_index <= self.commit_index:
             return False
         on_disk = sorted(
             self.log.durable_index if voter == self._address else self.match(voter) for voter in self.members.voters

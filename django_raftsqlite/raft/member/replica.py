@@ -341,7 +341,8 @@ class Replica:
         finally:
             outbox.answering = None
             outbox.quiet = False
-            self._after()
+            if kind not in {"probe", "probe_reply"}:  # These change neither the role, the term nor the members.
+                self._after()
 
     def _handle(self, peer: str, kind: str, message: Message) -> None:
         if kind in REQUESTS and kind != "pre_vote" and message["term"] < self.term:
