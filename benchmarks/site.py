@@ -60,7 +60,10 @@ def main() -> int:
             results: Results = {}
             for mixes, names in RACES.items():
                 cases = [Case(mix, trip) for mix in mixes if mix in options.mixes for trip in options.round_trips]
-                results |= race(console, folder, network, options, cases, options.contenders or names)
+                measured = race(console, folder, network, options, cases, options.contenders or names)
+                if cases and POSTGRESQL in measured[cases[0]]:
+                    console.print(site_results.summary(measured))
+                results |= measured
             verdicts = site_results.judge(results)
             if options.idle:
                 verdicts.append(idle(folder, network, options.idle))

@@ -121,3 +121,13 @@ def table(results: Results, case: Case) -> Table:
             "\n".join(f"{count} {failure}" for failure, count in failures.items()) or "none",
         )
     return found
+
+
+def summary(results: Results) -> str:
+    """Return the manual's table of ratios to PostgreSQL: of the p50 for transactions that wait, else of the rate."""
+    names = [name for name in next(iter(results.values())) if name != POSTGRESQL]
+    rows = [["", *(f"`{name}`" for name in names)], ["---"] * (1 + len(names))]
+    for case in results:
+        view = {"waiting": "checkout", "locked": "locked"}.get(case.mix)
+        rows.append([str(case), *(f"{Target(case, name, 1, view).check(results).found:.2f}" for name in names)])
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
