@@ -8,6 +8,7 @@ Services use only the core's types and constants exported here. This internal pa
 - ``relay.py``: queues writes in the host process, so that they survive the exit of the process that made them.
 - ``locks.py``: acquires, renews and releases cluster-wide locks.
 - ``keeper.py``: a helper process that renews a lock while the holder's threads cannot run.
+- ``retried_ids.py``: protects a retried transaction from the ids of its failed attempts.
 - ``tables.py``: the tables in which services keep their data.
 - ``files.py``: access to a node's database file from a helper process.
 """

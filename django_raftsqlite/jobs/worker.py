@@ -25,6 +25,7 @@ from django.utils import timezone
 from ..common.clock import monotonic
 from ..errors import LockLost, WriteAborted
 from ..gateway import begin_request, end_request, gateway, installed_release, is_outdated
+from ..gateway.connections import serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
@@ -208,6 +209,11 @@ class Worker:
             self._former.add(name)
             held.release()
 
+    @contextmanager
+    def _atomic(self, held: Held) -> Iterator[None]:
+        with serializable(connections[self._using]), held.atomic():
+            yield
+
     def _work(self, name: str, held: Held, keeper: Keeper) -> None:
         node = gateway(self._using)
         # raft serve stops the workers of a machine that has missed a deploy, but may notice that a second later.
@@ -244,7 +250,7 @@ class Worker:
             return None
         task = None
         for attempt in retry(using=self._using):
-            with attempt, held.atomic():
+            with attempt, self._atomic(held):
                 task = ready.get_locked()
                 if task is not None:
                     task.claim(name)
@@ -262,7 +268,7 @@ class Worker:
             if owner.startswith(PREFIX) and owner not in alive:
                 self._note_loss(task, owner, held)
             elif owner == name:
-                with held.atomic():
+                with self._atomic(held):
                     self._mine(task).update(status="READY", started_at=None)
 
     def _note_loss(self, task: DBTaskResult[Any, Any], owner: str, held: Held) -> None:
@@ -274,7 +280,7 @@ class Worker:
             lines.append(f"{_WORKER_LOST}: {len(lines)} workers died while they ran this task; see --attempts")
             changes = {"status": "FAILED", "exception_class_path": _WORKER_LOST, "finished_at": timezone.now()}
         changes["traceback"] = "\n".join(lines)
-        with held.atomic():
+        with self._atomic(held):
             changed = self._mine(task).filter(traceback=task.traceback).update(**changes)
         if changed and failed:
             logger.error("task %s has failed: %s", task.pk, lines[-1])
@@ -291,7 +297,7 @@ class Worker:
             self._finish(*self._unstored, held=held)
         if not self._former:
             return
-        with held.atomic():
+        with self._atomic(held):
             for task in self._tasks.filter(_UNFINISHED).exclude(worker_ids=[]):
                 if self._former.isdisjoint(task.worker_ids):
                     continue
@@ -329,7 +335,7 @@ class Worker:
         if (waited := time.time() - since) > UNKNOWN_SECONDS:
             return False
         logger.warning("task %s waits for a worker with other code: %r", stored.pk, error)
-        with held.atomic():
+        with self._atomic(held):
             self._mine(stored).update(
                 status="READY",
                 started_at=None,
@@ -397,7 +403,7 @@ class Worker:
         unfinished = row.filter(_UNFINISHED) if ended["status"] == "SUCCESSFUL" else self._mine(stored)
         while True:
             try:
-                with held.atomic():
+                with self._atomic(held):
                     # An earlier try may have been committed without an answer.
                     return bool(unfinished.update(**ended)) or row.filter(finished_at=ended["finished_at"]).exists()
             except (LockLost, WriteAborted):

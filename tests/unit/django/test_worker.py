@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from unittest.mock import MagicMock
 
 import pytest
@@ -17,9 +18,8 @@ def finish(*answers):
     worker._stopped = lambda _seconds: pytest.fail("it waits in order to try again")
     update = MagicMock(side_effect=answers)
     worker._tasks.filter().filter().update = worker._mine().update = update
-    held = MagicMock()
-    held.atomic().__exit__.return_value = False
-    worker._finish(MagicMock(), {"status": "SUCCESSFUL", "return_value": "large"}, held=held)
+    worker._atomic = nullcontext
+    worker._finish(MagicMock(), {"status": "SUCCESSFUL", "return_value": "large"}, held=None)
     return [call.kwargs for call in update.call_args_list]
 
 
