@@ -1,8 +1,8 @@
 """``python leased.py PIPE LEASE RENEWED COMMAND...``: run a command that ends before its lease is over.
 
-``manage.py raft only`` starts it, and writes the time of each renewal of its lock to the pipe. If none comes, since
-it was killed, or stands still, or has lost the group, the command is ended in time, with all that it has started: by
-SIGTERM first, then by SIGKILL. This process then ends by SIGALRM, which no exit status can be mistaken for.
+``manage.py raft only`` starts this program, and writes the time of each renewal of its lock to the pipe. Renewals
+stop if that process is killed, frozen or cut off from the cluster. The command and its descendants then get SIGTERM,
+and later SIGKILL. This process finally ends by SIGALRM, which no exit status can be mistaken for.
 
 Run as a file, so that it costs no imports of this package.
 """
@@ -21,7 +21,7 @@ from contextlib import suppress
 from types import FrameType
 
 STOP_AT, KILL_AT = 0.6, 0.9
-"""Parts of a lease after which a command is asked to end, and is ended."""
+"""The fractions of a lease after which the command gets SIGTERM and SIGKILL."""
 
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 POLL_SECONDS = 0.02
@@ -32,23 +32,23 @@ _RENEWED = struct.Struct("d")
 
 
 def clock() -> float:
-    """Seconds, which also pass while the machine sleeps; the same for all processes of a machine."""
+    """Return the seconds on a clock that all processes share, and that keeps running while the machine sleeps."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 class Command:
-    """A command, and when it has to end. Signals that come are for the command itself."""
+    """A command that must end before its lease does. This process forwards its signals to the command."""
 
     def __init__(self, pipe: int, lease: float, renewed: float) -> None:
         self._pipe = pipe
         self._lease = lease
         self._renewed = renewed
         self._process: subprocess.Popen[bytes] | None = None
-        self._came: int | None = None
+        self._last_signal: int | None = None
 
     def run(self, command: list[str]) -> int | None:
-        """Run it; its exit status as a shell reports it, or None if the lock was not renewed in time."""
-        if self._left() <= 0:
+        """Run the command. Return its exit status as a shell would, or None if the lock was not renewed in time."""
+        if self._seconds_left() <= 0:
             return None
         wake, written = os.pipe()
         for descriptor in (wake, written):
@@ -62,11 +62,11 @@ class Command:
         except OSError as error:
             sys.stderr.write(f"{command[0]} cannot be started: {error.strerror}\n")
             return 127 if isinstance(error, FileNotFoundError) else 126
-        if self._came is not None:
-            process.send_signal(self._came)
+        if self._last_signal is not None:
+            process.send_signal(self._last_signal)
         while process.poll() is None:
             _reap(process)
-            left = self._left()
+            left = self._seconds_left()
             ready, _, _ = select.select([self._pipe, wake], [], [], min(max(left, 0.0), MAX_SLEEP_SECONDS))
             if wake in ready:
                 os.read(wake, 4096)
@@ -76,29 +76,29 @@ class Command:
         self._end_all(process)
         return 128 - status if status is not None and status < 0 else status
 
-    def _left(self) -> float:
+    def _seconds_left(self) -> float:
         return self._renewed + STOP_AT * self._lease - clock()
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
         if number == signal.SIGCHLD:
             return
-        self._came = number
+        self._last_signal = number
         if self._process is not None:
             self._process.send_signal(number)
 
     def _read(self) -> bool:
-        """Note when the lock was renewed; False when there is nobody any more who renews it."""
-        told = os.read(self._pipe, 512 * _RENEWED.size)
-        if told:
-            (self._renewed,) = _RENEWED.unpack(told[-_RENEWED.size :])
-        return bool(told)
+        """Read the time of the latest renewal. Return False if the renewing process has ended."""
+        data = os.read(self._pipe, 512 * _RENEWED.size)
+        if data:
+            (self._renewed,) = _RENEWED.unpack(data[-_RENEWED.size :])
+        return bool(data)
 
     def _end_all(self, process: subprocess.Popen[bytes]) -> None:
         """End the command and whatever it has started."""
         for number in FORWARDED:
             signal.signal(number, signal.SIG_IGN)
         asked: set[int] = set()
-        while others := _others():
+        while others := _descendants():
             over = clock() >= self._renewed + KILL_AT * self._lease
             for pid in others:
                 if over:
@@ -126,8 +126,8 @@ def _reap(process: subprocess.Popen[bytes]) -> None:
                 os.waitpid(ended.si_pid, 0)
 
 
-def _others() -> list[int]:
-    """The processes of this one's session, and all that descend from it, also where they left that."""
+def _descendants() -> list[int]:
+    """Return the other processes of this session, and their descendants, even those that have left the session."""
     own = os.getpid()
     parents: dict[int, int] = {}
     family = {own}
@@ -148,7 +148,7 @@ def _others() -> list[int]:
 
 
 def main(arguments: list[str]) -> int | None:
-    """See the top."""
+    """Run ``PIPE LEASE RENEWED COMMAND...``, and return the command's exit status."""
     pipe, lease, renewed, *command = arguments
     # Orphans become children of this process, so that it can find them.
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)

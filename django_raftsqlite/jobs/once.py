@@ -1,4 +1,4 @@
-"""``manage.py raft once NAME --every day -- COMMAND``: from the cron of all machines, and it runs on one of them."""
+"""``manage.py raft once NAME --every day -- COMMAND`` runs a cron job on only one of the machines."""
 
 from __future__ import annotations
 
@@ -56,13 +56,15 @@ class Run(NamedTuple):
     status: int | None
 
     def elapsed(self, log_time: int, now: float) -> float:
-        """Seconds since it began. The log stands still while there is no group; clocks may be wrong, but seldom by
-        half a period."""
+        """Return the seconds since the run began, by the log's time or the clock, whichever gives more.
+
+        The log's time stands still while the cluster is down. A clock may be wrong, but seldom by half a period.
+        """
         return max((log_time - self.log_time) / 1000, now - self.started)
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
-    """Add the sub-command; its parser."""
+    """Add the verb, and return its parser."""
     once = verbs.add_parser(
         "once",
         help="run a command on one machine of the cluster in each period: start this from the cron of all of them, "
@@ -110,27 +112,27 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
     try:
         held = Held(lock, alias)
         waited = monotonic() - began
-        before, log_time = _look(alias, name)
+        before, log_time = _latest_run(alias, name)
         attempt = 1
         if before is not None:
             elapsed = before.elapsed(log_time - int(waited * 1000), time.time() - waited)
             died = before.ended is None and before.attempt < options["attempts"]
             if elapsed < options["every"] / 2 and not died:
                 if verbose or before.ended is None:
-                    tell(f"{name}: nothing to do: {_told(before)}")
+                    tell(f"{name}: nothing to do: {_describe(before)}")
                 return 0
             attempt = before.attempt + 1 if elapsed < options["every"] / 2 else 1
             if elapsed > 1.75 * options["every"]:
-                tell(f"{name}: a run was missed: {_told(before)}")
+                tell(f"{name}: a run was missed: {_describe(before)}")
         this = Run(secrets.token_hex(8), attempt, socket.gethostname(), log_time, time.time(), None, None)
-        _note(held, alias, name, this)
+        _record(held, alias, name, this)
         status = runner.run(lock, options["command"])
         if status is None:
             raise CommandError(
                 f"{name}: the lock was lost, so another machine may run the command again", returncode=1
             )
         if not (runner.stopped and status):  # a run that a shutdown cut short is unfinished, as after a crash
-            _note(held, alias, name, this._replace(ended=time.time(), status=status))
+            _record(held, alias, name, this._replace(ended=time.time(), status=status))
         return status
     except LockLost as error:
         raise CommandError(str(error), returncode=1) from error
@@ -138,12 +140,12 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
         lock.release()
 
 
-def _told(run: Run) -> str:
+def _describe(run: Run) -> str:
     how = "did not finish" if run.ended is None else f"ended with exit status {run.status}"
     return f"the last run started {seconds(max(time.time() - run.started, 0.0))} ago on {run.machine} and {how}"
 
 
-def _look(alias: str, name: str) -> tuple[Run | None, int]:
+def _latest_run(alias: str, name: str) -> tuple[Run | None, int]:
     """Return the latest run, and the time of the newest log entry, which gave this process the lock."""
     with connections[alias].cursor() as cursor:
         ((log_time,),) = cursor.execute(f"SELECT {ENTRY_TIME}").fetchall()
@@ -155,7 +157,7 @@ def _look(alias: str, name: str) -> tuple[Run | None, int]:
     return (Run(*rows[0]) if rows else None), log_time
 
 
-def _note(held: Held, alias: str, name: str, run: Run) -> None:
+def _record(held: Held, alias: str, name: str, run: Run) -> None:
     """Record a run. The write is idempotent, so it is repeated until it succeeds or the lock is lost."""
 
     def write() -> None:

@@ -1,4 +1,4 @@
-"""``manage.py raft only NAME -- COMMAND``: it runs on one machine of the group, and moves when that one is lost."""
+"""``manage.py raft only NAME -- COMMAND`` runs a command on one machine, and on another if that one is lost."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from .leased import FORWARDED, POLL_SECONDS
 GUARD = Path(__file__).with_name("leased.py")
 LEASE_SECONDS = 30.0
 PAUSE_SECONDS = 1.0
-"""Seconds before the lock is asked for again, when it was lost or the group does not answer."""
+"""The pause before the lock is requested again, after it was lost or the cluster did not answer."""
 FOR_EVER_SECONDS = 10 * 365 * 86400.0
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
-    """Add the sub-command; its parser."""
+    """Add the verb, and return its parser."""
     only = verbs.add_parser(
         "only",
         help="run a command on one machine of the cluster at a time: start this on all of them. It exits with the "
@@ -46,7 +46,7 @@ def add_verb(verbs: Any) -> ArgumentParser:
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """What all commands that run under a lock take."""
+    """Add the arguments that ``raft only`` and ``raft once`` share."""
     parser.add_argument("name", metavar="NAME", help="the name of the lock; `raft locks` shows who has it")
     parser.add_argument("command", nargs="+", metavar="COMMAND", help="the command and its arguments, after --")
     parser.add_argument(
@@ -98,9 +98,9 @@ def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) ->
 class CommandRunner:
     """Waits for a lock, and runs commands under it. For the main thread, since it installs signal handlers.
 
-    Signals are for the command; while there is none, they end the wait. ``stopped`` says that one has asked this
-    process to end, and ``stop_status`` is the exit status after a wait that it ended. ``tell`` gets a line for all
-    that goes wrong, and if ``verbose`` for each beginning and end.
+    A signal is forwarded to the running command, or else ends the wait for the lock. ``stopped`` is true once a
+    signal has asked this process to end, and ``stop_status`` is the exit status after an interrupted wait. ``tell``
+    gets a line for each problem and, if ``verbose``, for each start and end of the command.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class CommandRunner:
         self._lease = lease
         self._tell = tell
         self._verbose = verbose
-        self.stopped = self._waits = False
+        self.stopped = self._waiting = False
         self.stop_status = 0
         self._guard: subprocess.Popen[bytes] | None = None
         self._pipe: int | None = None
@@ -121,15 +121,15 @@ class CommandRunner:
                 signal.signal(number, self._on_signal)
 
     def wait(self, seconds: float = FOR_EVER_SECONDS) -> Held | None:
-        """Return the lock when it is this process's turn; None when it is stopped before. Raises CommandError."""
+        """Wait for the lock and return it, or return None if a signal comes first. Raises CommandError."""
         deadline = monotonic() + seconds
         trouble = ""
-        self._waits = True
+        self._waiting = True
         try:
             while not self.stopped:
                 left = max(deadline - monotonic(), 0.0)
                 try:
-                    return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._pass_on)
+                    return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._send_renewal)
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
@@ -142,11 +142,11 @@ class CommandRunner:
         except _Stopped:
             pass
         finally:
-            self._waits = False
+            self._waiting = False
         return None
 
     def run(self, held: Held, command: Sequence[str]) -> int | None:
-        """Run a command; its exit status, or None when it was ended because the lock was lost.
+        """Run a command, and return its exit status, or None if the lock was lost meanwhile.
 
         When this returns, the command and all that it has started have ended.
         """
@@ -188,7 +188,7 @@ class CommandRunner:
             self._tell(f"{self._name}: {how} (token {token})")
         return None if lost else 128 - status if status < 0 else status
 
-    def _pass_on(self, renewed: float) -> None:
+    def _send_renewal(self, renewed: float) -> None:
         with self._mutex:
             if self._pipe is not None:
                 with suppress(BrokenPipeError):
@@ -201,9 +201,9 @@ class CommandRunner:
         elif number not in {signal.SIGUSR1, signal.SIGUSR2}:
             self.stopped = True
             self.stop_status = 0 if number in {signal.SIGTERM, signal.SIGINT} else 128 + number
-            if self._waits:
+            if self._waiting:
                 raise _Stopped
 
 
 class _Stopped(BaseException):
-    """Somebody ended the wait; as KeyboardInterrupt does."""
+    """A signal has interrupted the wait for the lock. Like KeyboardInterrupt, this passes ``except Exception``."""

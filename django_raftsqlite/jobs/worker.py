@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.worker")
 
 PREFIX = "worker "
-"""Of a worker's name, which is that of its lock, too. Of other workers, nobody knows whether they live."""
+"""The start of a worker's name, which also names its lock. Workers of other commands have no such lock."""
 POLL_SECONDS = 1.0
-"""Seconds after which a task may be due, although nobody has written."""
+"""The time after which an idle worker polls without a new write, since a deferred task may be due."""
 PAUSE = 0.02, 0.1
-"""Seconds between two looks, by chance: not all workers look at the same moment."""
+"""The range of the random pause between two polls, in seconds, so that workers do not all poll at once."""
 ATTEMPTS = 5
 LOST = " was lost while it ran this task."
 """Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
@@ -172,17 +172,17 @@ class Worker:
         self._queues = queues
         self._excluded = excluded
         self._attempts = attempts
-        self._former: set[str] = set()
+        self._former_names: set[str] = set()
         self._unstored: tuple[DBTaskResult[Any, Any], dict[str, Any]] | None = None
         self._batch = batch
-        self._left = most
+        self._tasks_left = most
         self._stopped = stopped
         self._using = using
         self._lease = lease
-        self._looked = 0.0
+        self._orphans_checked = 0.0
 
     def run(self) -> None:
-        """Return when it is told to stop, or when all is done that was asked for."""
+        """Run tasks until the worker is stopped, or until ``--batch`` or ``--max-tasks`` ends it."""
         while not self._stopped(0):
             name = PREFIX + uuid.uuid4().hex
             try:
@@ -193,7 +193,7 @@ class Worker:
             except LockLost as error:
                 logger.warning("%s is restarting: another worker may have taken over its task (%s)", name, error)
             except WriteAborted:
-                raise  # each further attempt would hold up the whole group
+                raise  # each further attempt would hold up the whole cluster
             except OperationalError as error:
                 logger.warning("cannot claim tasks, retrying: %s", error)
                 self._stopped(POLL_SECONDS)
@@ -206,7 +206,7 @@ class Worker:
             with closing(Keeper(node.config, held)) as keeper:
                 yield Held(held, self._using), keeper
         finally:
-            self._former.add(name)
+            self._former_names.add(name)
             held.release()
 
     @contextmanager
@@ -221,17 +221,17 @@ class Worker:
             if self._stopped(POLL_SECONDS) or self._batch:
                 return
         self._resume(held)
-        while not self._stopped(0) and self._left != 0:
+        while not self._stopped(0) and self._tasks_left != 0:
             close_old_connections()
             index = node.wait_for_entry(
                 0, timeout=POLL_SECONDS
             )  # at once, unless another process takes over the node
-            if monotonic() - self._looked > self._lease:
-                self._take_up(name, held)
+            if monotonic() - self._orphans_checked > self._lease:
+                self._requeue_orphans(name, held)
             task = self._claim(name, held)
             if task is not None:
-                if self._left is not None:
-                    self._left -= 1
+                if self._tasks_left is not None:
+                    self._tasks_left -= 1
                 keeper.wait_until_ready()
                 self._execute(task, held)
             elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
@@ -256,9 +256,9 @@ class Worker:
                     task.claim(name)
         return task
 
-    def _take_up(self, name: str, held: Held) -> None:
-        """Make ready again what nobody runs: its worker was lost, or did not hear that it had claimed it."""
-        self._looked = monotonic()
+    def _requeue_orphans(self, name: str, held: Held) -> None:
+        """Requeue each running task whose worker was lost, or never learned that its claim had succeeded."""
+        self._orphans_checked = monotonic()
         running = [task for task in self._tasks.running() if task.worker_ids]
         if not running:
             return
@@ -295,15 +295,15 @@ class Worker:
         """After a lost lock or an outage, store the result that is left over, and withdraw this worker's attempts."""
         if self._unstored is not None:
             self._finish(*self._unstored, held=held)
-        if not self._former:
+        if not self._former_names:
             return
         with self._atomic(held):
             for task in self._tasks.filter(_UNFINISHED).exclude(worker_ids=[]):
-                if self._former.isdisjoint(task.worker_ids):
+                if self._former_names.isdisjoint(task.worker_ids):
                     continue
-                lines = [line for line in _losses(task) if line.removesuffix(LOST) not in self._former]
+                lines = [line for line in _losses(task) if line.removesuffix(LOST) not in self._former_names]
                 changes: dict[str, Any] = {"traceback": "\n".join(lines)}
-                if task.status == "FAILED" or task.worker_ids[-1] in self._former:
+                if task.status == "FAILED" or task.worker_ids[-1] in self._former_names:
                     changes |= {
                         "status": "READY",
                         "started_at": None,
@@ -311,14 +311,14 @@ class Worker:
                         "exception_class_path": "",
                     }
                 self._tasks.filter(pk=task.pk).update(**changes)
-        self._former.clear()
+        self._former_names.clear()
 
     def _mine(self, task: DBTaskResult[Any, Any]) -> Any:
-        """The task's row, as long as nobody else has taken it up."""
+        """Return a queryset with the task's row, which is empty once another worker has taken the task over."""
         return self._tasks.filter(pk=task.pk, status="RUNNING", worker_ids=task.worker_ids)
 
     def _execute(self, stored: DBTaskResult[Any, Any], held: Held) -> None:
-        """Whatever a task does must fail only that task: it would otherwise end every worker that takes it up."""
+        """Run a task, and store its result. No exception of the task may escape, or it would end every worker."""
         try:
             value = self._call(stored)
         except BaseException as error:  # sys.exit(), too
@@ -394,7 +394,7 @@ class Worker:
             logger.exception("could not send task_finished for task %s", stored.pk)
 
     def _store(self, stored: DBTaskResult[Any, Any], ended: dict[str, Any], held: Held) -> bool:
-        """Store how it ended, for as long as it takes; False where the task is somebody else's by now.
+        """Store a task's result, retrying during an outage. Return False if another worker now owns the task.
 
         The first success counts even then: otherwise workers that always lose their locks over a task would repeat
         it for ever. A failure does not, since whatever cost the lock may have caused it.

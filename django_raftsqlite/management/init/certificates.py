@@ -1,4 +1,4 @@
-"""Creates a group's own authority and the certificates of its members, for ``manage.py raft cert``."""
+"""Creates a cluster's CA and the certificates of its members, for ``manage.py raft cert``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 AUTHORITY_DAYS = 3650
 MEMBER_DAYS = 730
 _EARLIER = datetime.timedelta(minutes=10)
-"""Certificates begin this long ago: the clocks of members differ."""
+"""The time by which certificates are backdated, because the members' clocks differ."""
 
 
 class CertificateError(CommandError):

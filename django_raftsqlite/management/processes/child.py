@@ -92,11 +92,11 @@ class Child:
         return self._process.pid
 
     def ended(self) -> int | None:
-        """The exit status, negative for a signal; None while it runs."""
+        """Return the exit status, which is negative for a signal, or None while the child runs."""
         return self._process.poll()
 
     def read_lines(self) -> tuple[list[str], bool]:
-        """The lines that are there now, and whether the output has ended. Never blocks."""
+        """Return the complete lines that have arrived, and whether the output has ended. Never blocks."""
         at_end = False
         while True:
             try:
@@ -114,19 +114,19 @@ class Child:
         return [line.decode(errors="replace").rstrip("\r") for line in lines], at_end
 
     def interrupt(self) -> None:
-        """Ask it to end. It is asked only once, since many servers take a second signal as an order to hurry."""
+        """Ask the child to end, but only once, since many servers take a second signal as an order to hurry."""
         if not self.stopping and self.ended() is None:
             self._process.send_signal(self.STOP)
         self.stopping = True
 
     def kill(self) -> None:
-        """End it and whatever it started."""
+        """Kill the child's process group."""
         self.stopping = True
         if self.ended() is None:
             self._kill_group()
 
     def close(self) -> None:
-        """Let go of the pipes; it must have ended."""
+        """Close the pipes of a child that has ended."""
         self._process.wait()
         for pipe in (self.output, self._process.stdin):
             if pipe is not None:
@@ -248,7 +248,7 @@ class ServiceChild(Child):
             _send(pid, number)
 
     def close(self) -> None:
-        """Kill what it left behind, such as the workers of a web server, which would keep the port."""
+        """Kill the child's remaining processes, such as a web server's workers, which would keep the port."""
         self._kill_group()
         self._close_listeners()
         self._watchdog.kill()
@@ -266,7 +266,7 @@ def _send(pid: int, number: int) -> bool:
 
 
 def describe_exit(status: int) -> str:
-    """An exit status in words."""
+    """Describe an exit status in words."""
     if status >= 0:
         return f"ended with exit status {status}"
     try:

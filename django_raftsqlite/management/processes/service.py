@@ -1,4 +1,4 @@
-"""A command that serves until it is stopped: the signals that stop it, and what it tells the service manager."""
+"""The stop signals of a long-running command, and its notifications to systemd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from types import FrameType
 
 
 class StopSignals:
-    """Notes that one of these signals came. For the main thread, since it installs signal handlers.
+    """Records the arrival of the given signals. For the main thread, since it installs signal handlers.
 
     Not an Event: its ``set()`` in a handler would wait indefinitely for the lock that the interrupted ``wait()`` of
     the same thread may hold. A SimpleQueue's ``put()`` may interrupt its ``get()``
@@ -19,19 +19,19 @@ class StopSignals:
     """
 
     def __init__(self, *numbers: signal.Signals) -> None:
-        self._came: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self._received: queue.SimpleQueue[int] = queue.SimpleQueue()
         self._stopped = False
         for number in numbers:
             signal.signal(number, self._on_signal)
 
     def _on_signal(self, number: int, _frame: FrameType | None) -> None:
-        self._came.put(number)
+        self._received.put(number)
 
     def within(self, seconds: float) -> bool:
-        """Whether one has come, or comes within ``seconds``."""
+        """Return whether a signal has arrived, or arrives within ``seconds``."""
         if not self._stopped:
             with suppress(queue.Empty):
-                self._came.get(timeout=seconds)
+                self._received.get(timeout=seconds)
                 self._stopped = True
         return self._stopped
 

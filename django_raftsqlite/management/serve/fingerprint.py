@@ -1,4 +1,4 @@
-"""What a running node has loaded for good. If new code differs in any of it, a reload is not enough."""
+"""Digests of the code and settings that a node loads only once. A change to any of them needs a restart."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def _file_digest(path: Path) -> str:
 
 
 def _plain(value: object) -> str:
-    """An arbitrary object counts by its type, since its repr() may contain its address."""
+    """Return a path's text, or another object's type name, since its repr() may contain its address."""
     return str(value) if isinstance(value, Path) else type(value).__qualname__
 
 
 def _without_host(database: Mapping[str, Any]) -> dict[str, Any]:
-    """Children are told not to host, and that is no difference."""
+    """Return NAME and OPTIONS without "host", which always differs in the children."""
     options = {key: value for key, value in database["OPTIONS"].items() if key != "host"}
     return {"NAME": database["NAME"], "OPTIONS": options}
 

@@ -1,4 +1,4 @@
-"""Hosts the nodes of a machine's groups in one process, for ``raft node`` and ``raft serve``."""
+"""Hosts the nodes of a machine's clusters in one process, for ``raft node`` and ``raft serve``."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ POLL_SECONDS = 1.0
 """Seconds between two calls of :meth:`Hosting.check`."""
 
 REMOVED = 3
-"""Exit status of a node that was removed from its group: restarting it will not help."""
+"""Exit status of a node that was removed from its cluster: restarting it will not help."""
 
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 """Seconds before a follower's node is opened again. The pause doubles with each failure."""
 
 
 class _Hosted:
-    """One group's node. ``state`` is what was last reported of it, and ``due`` is when it may be looked at again."""
+    """One cluster's node. ``state`` is its last reported state, and ``due`` is the time of its next check."""
 
     def __init__(self, alias: str, config: NodeConfig, *, essential: bool) -> None:
         self.alias = alias

@@ -27,17 +27,16 @@ WEB = "web"
 """The name of the web server among the children."""
 STAY_UP_SECONDS = 2.0
 MAX_LOAD_SECONDS = 20.0
-"""Seconds. A reload succeeds when each new child has run for the first of these, plus the time that it may need to
-load the code, which is at most the second."""
+"""A reload succeeds when each new child has run for STAY_UP_SECONDS, plus up to MAX_LOAD_SECONDS to load."""
 OVERLAP_SECONDS = 1.0
 """Seconds after which the new web server starts even if the old one has not ended."""
 RELOAD_POLL_SECONDS = 0.1
 DYING = 3
 RECOVERED_SECONDS = 60.0
-"""A child keeps dying if it has died the first of these many times, without running for the second many seconds."""
+"""A child keeps dying if it has died DYING times without ever running for RECOVERED_SECONDS."""
 FIRST_ATTEMPT_SECONDS = 10.0
 MAX_RETRY_SECONDS = 3600.0
-"""Seconds. The pause after a failed backup doubles from the first of these to the second."""
+"""The pause after a failed backup doubles from FIRST_ATTEMPT_SECONDS up to this limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +49,7 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How the reload ended that ``began`` at this Unix time. ``problem`` is None if it succeeded.
+    """The result of a reload. ``began`` is a Unix time, and ``problem`` is None after a success.
 
     ``lines`` are the last ones of the child that failed. ``replaced`` means that the old children were stopped, and
     ``needs_restart`` that the new code cannot share the running nodes.
