@@ -139,7 +139,7 @@ def test_a_command_that_its_guard_stopped_is_unfinished_even_if_the_lock_survive
         eventually(ready.exists, "the command runs")
         if terminated:
             runner._on_signal(signal.SIGTERM, None)
-        runner._pass_on(held.renewed - 300)
+        runner._send_renewal(held.renewed - 300)
 
     threading.Thread(target=miss_renewals).start()
     status = runner.run(held, ["sh", "-c", f"trap '' TERM; touch {ready}; sleep 60"])
