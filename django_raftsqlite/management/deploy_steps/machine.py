@@ -81,7 +81,9 @@ class Machine:
         except (Failure, OSError):
             self._say("the installed virtualenv no longer works, as after an upgrade of Python, and will be replaced")
             works = False
-        self._state.update(venv=str(venv), upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
+        self._state["venv"] = str(venv)
+        if not (self._state["undo"] and self._state["upgrade"]):  # a rollback would go back before that upgrade
+            self._state.update(upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
         self._create_user()
         if "settings" not in self._state:
             self._state["settings"] = self._accidents.installed_settings()
@@ -110,16 +112,17 @@ class Machine:
         self._files.save(founder=False)
         changes = self._files.changes(self._release.wanted())
         unfinished = {*map(Path, self._state["undo"])}
-        restart = self._state["upgrade"] or self._service_changes()
-        restart |= not unfinished.isdisjoint({self._venv, self._unit, self._release.environment})
+        # A running node refuses the processes of another version, and may have an unfinished deploy's variables.
+        stop = self._state["upgrade"] or not unfinished.isdisjoint({self._unit, self._release.environment})
+        restart = stop or self._service_changes()
         new_code = any(self._project in path.parents for path in (*changes, *unfinished))
         self._create_folders(first=False)
         page_worked = self._service.why_no_page() is None
-        if restart and not self._state["upgrade"]:  # an upgrade asks when it leaves service
+        if restart and not stop:
             self._service.require_majority_without_me()
         with self._or_roll_back():
             if restart or new_code or not self._state["served"]:
-                self._leave_service()
+                self._leave_service(stop=stop)
             self._install(changes)
             if migrate == "first":
                 self.migrate()
@@ -314,6 +317,8 @@ class Machine:
         undo, disturbed = self._state["undo"], self._state["disturbed"]
         if disturbed and undo.get(str(self._unit), "") is None:
             return  # there is no previous release, and the cluster may already count on this node
+        if not disturbed and self._service.is_active() and any(self._project in Path(each).parents for each in undo):
+            return  # the service runs the code of a cancelled deploy, which this one has not touched
         if self._state["upgrade"] and disturbed:
             with suppress(Failure):  # a node that does not run has not switched the protocol
                 if (used := self._service.protocol_in_use()) > self._state["old_protocol"]:
@@ -332,11 +337,10 @@ class Machine:
         if disturbed and self._state["served"]:
             wait(self._plan["answer_seconds"], self._service.why_no_answer)
 
-    def _leave_service(self) -> None:
-        """Finish the requests and tasks, and stop the children. The nodes keep running if they can."""
+    def _leave_service(self, *, stop: bool = False) -> None:
+        """Finish the requests and tasks. The nodes keep running, unless ``stop`` or ``raft serve`` cannot pause."""
         self._say("leaving service")
-        # A running node refuses the processes of another version, and raft serve cannot pause before 0.4.0.
-        if self._state["upgrade"] or execute(self._manage, "raft", "serve", "--pause")[0]:
+        if stop or execute(self._manage, "raft", "serve", "--pause")[0]:
             self._service.require_majority_without_me()
             self._systemctl("stop")
         else:

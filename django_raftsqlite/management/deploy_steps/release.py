@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import shlex
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ eval "$variables"
 cd /srv/{name}
 exec setpriv --reuid={name} --regid={name} --init-groups venv/bin/python manage.py "$@"
 """
+WORD = re.compile(r"""(?:"[^"]*"|'[^']*'|\S)+""")
 HASHED = re.compile(r"[.-]([0-9a-f]{8,}|(?=\w*[0-9A-Z])[\w-]{8})\.")
 """The hash in the name of a static file, as Django and JavaScript bundlers write it."""
 
@@ -107,7 +107,9 @@ class Release:
     def secrets(self, *, installed: bool = False) -> dict[str, str]:
         """Return a digest of each variable, key and certificate, as it is staged or as it is ``installed``."""
         unit = text_of(self.unit if installed else self.staged_unit).replace("\\\n", " ")
-        words = [word for line in re.findall(r"(?m)^Environment=(.*)", unit) for word in shlex.split(line)]
+        words = [
+            word.strip("\"'") for line in re.findall(r"(?m)^Environment=(.*)", unit) for word in WORD.findall(line)
+        ]
         quoted = parse(text_of(self.environment)) if installed else self.variables()
         values = dict(word.partition("=")[::2] for word in words) | {name: unquote(quoted[name]) for name in quoted}
         for path, file in self._credentials().items():
