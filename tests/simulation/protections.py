@@ -590,6 +590,6 @@ PROTECTIONS = (
         "a log notes what is committed",
         "after a power failure, the last copy makes way for another history",
         switches.commits_unnoted,
-        directed=("unit.raft.test_history::test_what_was_committed_is_known_after_a_power_failure",),
+        directed=("unit.raft.test_history::test_the_commit_index_survives_a_power_failure",),
     ),
 )

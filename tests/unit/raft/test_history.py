@@ -51,7 +51,7 @@ def test_a_term_has_one_leader_so_that_its_entries_are_the_same_committed_or_not
     assert parting(ours, marks(log_of(tmp_path / "theirs", "abcxyz", committed=3))) is not None
 
 
-def test_what_was_committed_is_known_after_a_power_failure(tmp_path: Path) -> None:
+def test_the_commit_index_survives_a_power_failure(tmp_path: Path) -> None:
     """The file of the state machine may not tell, and another history must not take its place."""
     log = log_of(tmp_path / "ours", "abcdef")
     log.note_commit()
