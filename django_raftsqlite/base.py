@@ -72,7 +72,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     validation_class = DatabaseValidation
 
     behind: str | None = None
-    """Why this node may have lacked what the group has committed when `migrate` looked; None when it did not."""
+    """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
         # A fault is raised when the alias is used or checked: a command that does neither should run.
@@ -86,7 +86,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     @cached_property
     def transaction_mode(self) -> str | None:
-        """The word that follows BEGIN, or None: known before the first query. A mode that is assigned to it holds."""
+        """The word that follows BEGIN, or None. It is known before the first query, and may be overridden."""
         return configure(self.alias, self.settings_dict).transaction_mode
 
     def _notice_fork(self) -> None:
@@ -119,7 +119,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             slow_statement=configuration.slow_statement,
         )
         connection.read_committed = configuration.read_committed
-        # What passed a TestCase's transaction would outlast the test's rollback.
+        # A write that passed a TestCase's transaction would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
         setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]
         try:
@@ -135,9 +135,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         return connection
 
     def prepare_database(self) -> None:
-        """Have all that is committed on this node, before `migrate` reads which migrations are applied.
+        """Catch up with the cluster before `migrate` reads which migrations are applied.
 
-        Without a leader it may find that there is nothing to do; all else the editor of the schema refuses.
+        Without a leader, `migrate` may still find that there is nothing to do. The schema editor refuses any change.
         """
         super().prepare_database()
         config: NodeConfig = self.get_connection_params()["configuration"].node
@@ -172,7 +172,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         BaseDatabaseWrapper.close(self)
 
     # atomic() hides errors of ROLLBACK TO and of the RELEASE after it, and then ends the outer block by a rollback as
-    # quietly as by a COMMIT. Of a transaction that is lost the next statement tells instead, or COMMIT.
+    # quietly as by a COMMIT. So the next statement, or COMMIT, reports a lost transaction instead.
 
     def _savepoint_rollback(self, sid: str) -> None:
         with self._told_later():
@@ -191,7 +191,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
                 raise
 
     def is_usable(self) -> bool:
-        """A connection outlives every error of the group; only a closed one, or a forked parent's, is of no use."""
+        """Return False only for a closed connection, or one inherited by a fork. Cluster errors do not break one."""
         return self.connection is not None and self.connection.unusable is None
 
     def is_in_memory_db(self) -> bool:
@@ -199,7 +199,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
 
 class _FetchingWrapper(utils.CursorWrapper):
-    """Has the methods that every query calls, which Django's wrapper looks up and wraps again for each call."""
+    """A cursor wrapper that defines the fetch methods, which Django's would look up and wrap for each call."""
 
     def fetchone(self) -> Any:
         with self.db.wrap_database_errors:
@@ -232,17 +232,17 @@ os.register_at_fork(after_in_child=_forget_in_child)
 
 @lru_cache(maxsize=2048)
 def _qmark(query: str) -> str:
-    """The "format" style as the "qmark" style; cached, since the ORM makes the same texts again and again."""
+    """Convert the "format" style to "qmark". The result is cached, since the ORM repeats its queries."""
     return FORMAT_QMARK_REGEX.sub("?", query).replace("%%", "%")
 
 
 def _named(query: str, names: Iterable[str]) -> str:
-    """The "pyformat" style as the "named" style."""
+    """Convert the "pyformat" style to "named"."""
     return query % {name: f":{name}" for name in names}
 
 
 def driver_style(query: str, params: Any = None) -> tuple[str, Any]:
-    """A query and its parameters as the driver takes them; see :class:`CursorWrapper`."""
+    """Return a query and its parameters in the driver's style; see :class:`CursorWrapper`."""
     if params is None:
         return query, ()
     named = type(params) is not tuple and isinstance(params, Mapping)  # the ORM's tuples are spared the slow check
@@ -250,7 +250,7 @@ def driver_style(query: str, params: Any = None) -> tuple[str, Any]:
 
 
 class CursorWrapper(dbapi.Cursor):
-    """Django speaks the "format" and "pyformat" styles, the driver "qmark" and "named".
+    """A cursor that converts Django's "format" and "pyformat" styles to the driver's "qmark" and "named".
 
     A literal ``%s`` in a query with parameters is written ``%%s``.
     """

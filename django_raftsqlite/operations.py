@@ -30,11 +30,11 @@ WITH RECURSIVE
     tables(name) AS (SELECT %s UNION SELECT child FROM keys JOIN tables ON parent = name COLLATE NOCASE)
 SELECT name FROM tables
 """
-"""A table, and all that refer to it through any number of foreign keys."""
+"""Selects a table, and all tables that refer to it through any chain of foreign keys."""
 
 
 class DatabaseOperations(SQLiteDatabaseOperations):
-    """Operations where a replicated SQLite differs, or this SQLite from the standard library's."""
+    """The operations that differ from Django's, because of replication or APSW's version of SQLite."""
 
     compiler_module = "django_raftsqlite.compiler"
 

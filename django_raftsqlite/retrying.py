@@ -1,4 +1,4 @@
-"""Runs a transaction again that a concurrent one got in the way of: :class:`retry`."""
+"""Repeats a transaction after a conflict: :class:`retry`."""
 
 from __future__ import annotations
 
@@ -183,7 +183,7 @@ class retry:
 
 
 def note_commit() -> None:
-    """Something was committed here and now: the attempts under way, if any, must not be repeated."""
+    """Record a commit, so that the current attempts, if any, are not repeated."""
     attempt = _current.get()
     while attempt is not None:
         attempt.committed = True
