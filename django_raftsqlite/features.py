@@ -18,7 +18,7 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
     # May several connections of one process open the test database? (It is a file.)
     test_db_allows_multiple_connections = True
 
-    # Does SELECT ... FOR UPDATE keep other writers out? It takes the write lease, which is the whole database's.
+    # Does SELECT ... FOR UPDATE keep other writers out? It locks its rows, or takes the write lease.
     has_select_for_update = True
     has_select_for_update_nowait = True
     has_select_for_update_skip_locked = True
@@ -51,12 +51,6 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                 "The test expects the display name of Django's own backend": {
                     "backends.sqlite.tests.Tests.test_check_database_version_supported",
                 },
-                "SELECT ... FOR UPDATE takes the write lease of the whole database, not of a row": {
-                    "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",
-                },
-                "A transaction that read what has changed since cannot write; it is run again": {
-                    "delete_regress.tests.DeleteLockingTest.test_concurrent_delete",
-                },
                 "The clause is a comment for the driver, not FOR UPDATE": {
                     "select_for_update.tests.SelectForUpdateTests.test_for_update_after_from",
                 },
@@ -73,6 +67,11 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                 },
             }
         )
+        if not self.connection.get_connection_params()["configuration"].read_committed:
+            skips["The test needs row locks or the isolation level READ COMMITTED"] = {
+                "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",
+                "delete_regress.tests.DeleteLockingTest.test_concurrent_delete",
+            }
         if django.VERSION >= (6, 0):
             skips["create_test_db() is overridden, which moves the warning by a frame"] = {
                 "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation",

@@ -27,13 +27,14 @@ class Way:
     engine: str = "ours"
     nodes: int = 1
     attached: bool = False
+    isolation_level: str = ""
 
     def __str__(self) -> str:
         if self.engine == "sqlite3":
             return "sqlite3"
-        if self.attached:
-            return "attached to a host process"
-        return "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
+        where = "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
+        where = "attached to a host process" if self.attached else where
+        return f"{where}, {self.isolation_level}" if self.isolation_level else where
 
     def environment(self, folder: Path) -> dict[str, str]:
         """Return the environment variables that configure the overlay's modules."""
@@ -42,6 +43,7 @@ class Way:
             "RAFTSUITE_ENGINE": "group" if real else self.engine,
             "RAFTSUITE_NODES": str(self.nodes),
             "RAFTSUITE_ATTACHED": "1" if self.attached else "0",
+            "RAFTSUITE_ISOLATION_LEVEL": self.isolation_level,
             "RAFTSUITE_FOLDER": str(folder),
             "RAFTSUITE_REPORT": str(folder / "report.json"),
         }

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from .environment import NoInterpreter
 from .suite import ATTACHED, FOLLOWER, ONE_NODE, Way, run_django
-from .verdict import Baseline, compare, describe
+from .verdict import Baseline, Report, compare, describe
 
 # What touches a database most, for its time: transactions, schema changes, introspection, fixtures, bulk writes. And
 # our cache backend, by Django's tests of such: they need the models of its `cache`, which a label of it installs.
@@ -37,6 +38,24 @@ def test_no_test_of_django_differs_from_the_built_in_backend(
 ) -> None:
     """What passes on django.db.backends.sqlite3 passes here, and what runs there runs here; on a follower every write
     goes through the network and the nodes' files are equal after each class of tests that commits."""
+    report = _run_without_a_difference(way, django, labels, tmp_path)
+    assert report["ran"] > 800
+    assert bool(report["compared"]) == (way != ONE_NODE)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("way", "django"), [(FOLLOWER, "5.2"), pytest.param(ATTACHED, "6.1", marks=pytest.mark.slice)], ids=str
+)
+def test_djangos_tests_of_row_locks_pass_at_read_committed(way: Way, django: str, tmp_path: Path) -> None:
+    labels = "select_for_update get_or_create transactions delete_regress.tests.DeleteLockingTest"
+    report = _run_without_a_difference(replace(way, isolation_level="read committed"), django, labels, tmp_path)
+    assert report["ran"] > 150
+    skipped = [name for name, reason in report["skipped"].items() if reason in report["own_reasons"]]
+    assert skipped == ["select_for_update.tests.SelectForUpdateTests.test_for_update_after_from"]
+
+
+def _run_without_a_difference(way: Way, django: str, labels: str, tmp_path: Path) -> Report:
     try:
         baseline = Baseline.read(django)
     except FileNotFoundError:
@@ -49,5 +68,4 @@ def test_no_test_of_django_differs_from_the_built_in_backend(
     verdict = compare(report, baseline)
     print(describe(report, baseline, verdict))
     assert verdict.passed, describe(report, baseline, verdict) + "\n" + output.read_text()[-5000:]
-    assert report["ran"] > 800
-    assert bool(report["compared"]) == (way != ONE_NODE)
+    return report

@@ -15,4 +15,9 @@ def databases(*aliases: str) -> dict[str, dict[str, Any]]:
     if engine == ENGINES["sqlite3"]:
         return {alias: {"ENGINE": engine} for alias in aliases}
     folder = Path(os.environ["RAFTSUITE_FOLDER"])
-    return {alias: {"ENGINE": engine, "NAME": str(folder / f"{alias}.sqlite3")} for alias in aliases}
+    level = os.environ.get("RAFTSUITE_ISOLATION_LEVEL")
+    options = {"isolation_level": level} if level else {}
+    return {
+        alias: {"ENGINE": engine, "NAME": str(folder / f"{alias}.sqlite3"), "OPTIONS": {**options}}
+        for alias in aliases
+    }
