@@ -66,6 +66,8 @@ class Locking:
         self._keys_of = keys_of
         self._locker = locker
         self._holders = holders
+        mine = holders.get(locker.transaction)
+        self._admitted = not locker.takes_locks or bool(mine and (mine.held or (mine.wanted and mine.wanted.mode)))
         self._references: dict[RowLock, None] = {}
         self._selected: list[TableKeys] = []
         self.undid_changes = False
@@ -208,9 +210,9 @@ class Locking:
         """
         if not self._holders:
             return
-        mine = self._holders.get(self._locker.transaction)
-        if self._locker.takes_locks and (mine is None or not (mine.held or (mine.wanted and mine.wanted.mode))):
+        if locks and not self._admitted:
             self._wait_for(RowLock(table, WHOLE, ADMISSION) for table in sorted({lock.table for lock in locks}))
+            self._admitted = True  # from now on, a transaction that waits for a table may be waiting for this one
         for place, lock in enumerate(locks):
             self._wait_for([lock._replace(mode=LOCKED)], (each for each in islice(locks, place) if each not in new))
 
