@@ -132,8 +132,8 @@ bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to
 bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower.
 	$(BIN)/python -m benchmarks.round_trips
 
-simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2; SEED=17 TRACE=1 for one of them.
-	$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
+simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2 SHOP=1; SEED=17 TRACE=1 for one of them.
+	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
 soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (RAFTSQLITE_SOAK_SEEDS each), then the other tests with new seeds, and under faults for longer (RAFTSQLITE_SOAK_SECONDS each), and RAFTSQLITE_SOAK_LOGINS log-ins through three nodes.

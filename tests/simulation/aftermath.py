@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -53,6 +54,8 @@ class Aftermath:
         simulation.wait(lambda: not simulation.restores.in_progress, HEALED, "every restore has its answer")
         simulation.wait(self._healed, HEALED, "what another program wrote is found and healed")
         self._await_settled()
+        if simulation.scenario.shop:
+            self._close_shop()
         if simulation.scenario.services:
             simulation.wait(self._clocks_agree, CLOCKS_MEET, "all hosts have the same log time")
         if simulation.scenario.upgrade:
@@ -113,6 +116,14 @@ class Aftermath:
         self._await_settled()
         if simulation.network.listening[away.address].renewed:
             raise Violation(f"{away.address} hung up on its peers, as if they had lost entries")
+
+    def _close_shop(self) -> None:
+        """Check that no row lock is left, and that the shop's tables agree with what its clients were told."""
+        simulation = self._simulation
+        simulation.wait(lambda: not any(each.row_locks for each in simulation.there), HEALED, "all rows are free")
+        self._await_settled()
+        check = partial(simulation.books.check, restored=simulation.restores.count > 0)
+        simulation.task(simulation.leader(), check, "the shop's tables are read", 5.0)
 
     def _await_settled(self) -> None:
         """Wait until all members have applied the same.

@@ -30,7 +30,9 @@ from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from .guests import Share
 from .history import DONE, FAILED, NOTHING, TOKENS, UNKNOWN, Counter
 from .machine import Machine
+from .scenario import Scenario
 from .services import TABLES, Services
+from .shop import SHOP_TABLES, Shopper
 from .world import Process, Violation
 
 if TYPE_CHECKING:
@@ -107,6 +109,8 @@ class Client:
         if self.simulation.scenario.services:
             services = Services(self, connection)
             actions += [(15, services.queue), (10, services.stamp), (20, services.swap)]
+        if self.simulation.scenario.shop:
+            actions.append((400, Shopper(self, connection).act))
         pace = self.random.choice([0.01, 0.03, 0.1])
         while not self.simulation.winding_down:
             (action,) = self.random.choices([a for _, a in actions], [w for w, _ in actions])
@@ -130,7 +134,7 @@ class Client:
         """Return another ProcessNode for the same node, with separate origins."""
         return ProcessNode(self._share.config, self._share._backends)
 
-    def _attempt(self, operation: int, what: str, act: Callable[[], Any]) -> Any:
+    def attempt(self, operation: int, what: str, act: Callable[[], Any]) -> Any:
         """Call ``act`` and record the outcome in the history. Return the result, or None after an expected error."""
         history = self.simulation.history
         self.note(f"{operation} {what}")
@@ -219,7 +223,7 @@ class Client:
             ((value,),) = cursor.fetchall()
             return int(value)
 
-        value = self._attempt(operation, f"{sql.split(maxsplit=1)[0]} on {key}", act)
+        value = self.attempt(operation, f"{sql.split(maxsplit=1)[0]} on {key}", act)
         if value is not None:
             self.learn(operation, key, value + 1)
 
@@ -255,7 +259,7 @@ class Client:
                 raise
             return int(value)
 
-        value = self._attempt(operation, f"transaction on {key}", act)
+        value = self.attempt(operation, f"transaction on {key}", act)
         if value is not None:
             self.learn(operation, key, value + 1)
 
@@ -288,7 +292,7 @@ class Client:
             if found != given and (found or not self.simulation.scenario.restores):
                 raise Violation(f"{self.name} created the rows {given}, and finds {found}")
 
-        value = self._attempt(operation, f"concurrent on {key}", act)
+        value = self.attempt(operation, f"concurrent on {key}", act)
         if value is not None:
             self.learn(operation, key, value + 1)
             self.unless_unavailable("look at its rows", check)
@@ -303,7 +307,7 @@ class Client:
             cursor.execute(chance.choice(["BEGIN", "BEGIN CONCURRENT"]))
             try:
                 balances = dict(cursor.execute("SELECT id, balance FROM account").fetchall())
-                self._check_money(balances)
+                self.check_money(balances)
                 cursor.execute("UPDATE account SET balance = balance - ? WHERE id = ?", (amount, source))
                 self.simulation.world.sleep(chance.choice([0.0, 0.0, 0.01]))
                 cursor.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, target))
@@ -326,7 +330,7 @@ class Client:
         self.note(f"{what}: done")
         return True
 
-    def _check_money(self, balances: dict[int, int]) -> None:
+    def check_money(self, balances: dict[int, int]) -> None:
         if sum(balances.values()) != ACCOUNTS * MONEY:
             raise Violation(f"{self.name} sees {balances}: money was lost or made")
 
@@ -334,7 +338,7 @@ class Client:
         """Check that a local read never goes back in time on one machine, even across crashes and restarts."""
         counters: dict[int, Counter] = {}
         shown = dict(self.machine.shown)
-        if not self.unless_unavailable("read", lambda: counters.update(self._counters(connection))):
+        if not self.unless_unavailable("read", lambda: counters.update(self.counters(connection))):
             return
         for key, value in shown.items():
             if counters.get(key, NOTHING) < value:
@@ -392,7 +396,7 @@ class Client:
             cursor.execute("BEGIN")
             try:
                 states.extend(cursor.execute("SELECT lineage, version FROM _raftsqlite_state").fetchall())
-                found.update(self._counters(connection))
+                found.update(self.counters(connection))
             finally:
                 connection.rollback()
 
@@ -459,7 +463,7 @@ class Client:
         if self.random.random() < 0.7:
             self.unless_unavailable("unlock", lambda: ask(LockAction.RELEASE))
 
-    def _counters(self, connection: Connection) -> dict[int, Counter]:
+    def counters(self, connection: Connection) -> dict[int, Counter]:
         if not self.simulation.restores.watched:
             rows = connection.cursor().execute("SELECT k, n FROM counter").fetchall()
             return {key: (0, value) for key, value in rows}
@@ -499,7 +503,7 @@ class Client:
                 raise
             return int(value)
 
-        value = self._attempt(operation, f"large on {key}", act)
+        value = self.attempt(operation, f"large on {key}", act)
         if value is not None:
             self.learn(operation, key, value + 1)
 
@@ -514,19 +518,19 @@ def leave_to_the_dead(connection: Connection) -> None:
     connection.unusable = connection.unusable or Error("its process is dead")
 
 
-def set_up(connection: Connection, keys: int, *, services: bool) -> None:
+def set_up(connection: Connection, scenario: Scenario) -> None:
     """Create and fill the tables in one transaction."""
     cursor = connection.cursor()
     cursor.execute("BEGIN IMMEDIATE")
     try:
-        for sql in [*SCHEMA, *(TABLES if services else ())]:
+        for sql in [*SCHEMA, *(TABLES if scenario.services else ()), *(SHOP_TABLES if scenario.shop else ())]:
             cursor.execute(sql)
         # The trigger increments the counter for every operation that any client inserts into ``done``.
         cursor.execute(
             "CREATE TRIGGER counting AFTER INSERT ON done WHEN new.op >= 0 BEGIN "
             "UPDATE counter SET n = n + 1 WHERE k = new.k; END"
         )
-        cursor.executemany("INSERT INTO counter VALUES (?, 0, '[]')", [(key,) for key in range(keys)])
+        cursor.executemany("INSERT INTO counter VALUES (?, 0, '[]')", [(key,) for key in range(scenario.keys)])
         cursor.executemany("INSERT INTO account VALUES (?, ?)", [(number, MONEY) for number in range(ACCOUNTS)])
         cursor.execute("INSERT INTO only VALUES ('one')")
         cursor.execute("INSERT INTO spare VALUES (1, ?)", (SPARE,))

@@ -8,12 +8,15 @@ import multiprocessing
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 
 from . import scenario as scenarios
 from .scenario import Scenario
 from .shrink import shrink
 from .simulation import Report, run
+
+Make = Callable[[int], Scenario]
 
 SHOWN = 200
 """The number of lines that are printed from the end of a failing seed's trace without --trace."""
@@ -37,25 +40,28 @@ _COUNTED = (
     "restores",
     "archived",
     "moments",
+    "read_committed",
+    "deadlocks",
+    "lost_races",
     "events",
 )
 
 
-def _run(seed: int) -> tuple[Report, float]:
+def _run(make: Make, seed: int) -> tuple[Report, float]:
     began = time.process_time()
     gc.freeze()  # The garbage collection after each run can then skip the loaded modules.
-    report = run(scenarios.make(seed))
+    report = run(make(seed))
     report.trace, report.log = [], []
     return report, time.process_time() - began
 
 
-def reports(seeds: range, jobs: int) -> Iterator[tuple[Report, float]]:
+def reports(make: Make, seeds: range, jobs: int) -> Iterator[tuple[Report, float]]:
     """Run the seeds, and yield each report in seed order with the CPU seconds that the run took."""
     if jobs == 1:
-        yield from map(_run, seeds)
+        yield from map(partial(_run, make), seeds)
         return
     with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
-        yield from pool.imap(_run, seeds)
+        yield from pool.imap(partial(_run, make), seeds)
 
 
 def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking: bool = True) -> str:
@@ -69,7 +75,7 @@ def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking
     again = run(smallest, keep_trace=True)
     parts.append(f"{again.violation}, trace {again.digest}; its end:")
     parts += again.trace[-lines:]
-    parts.append(f"again: python -m tests.simulation --seed {scenario.seed} --trace")
+    parts.append(f"again: python -m tests.simulation --seed {scenario.seed}{' --shop' * scenario.shop} --trace")
     return "\n".join(parts)
 
 
@@ -86,15 +92,16 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="this one alone, twice, which must give the same trace")
     parser.add_argument("--trace", action="store_true", help="with --seed: print the whole trace")
     parser.add_argument("--no-shrink", action="store_true", help="do not look for a smaller schedule of faults")
+    parser.add_argument("--shop", action="store_true", help="mix both isolation levels in every seed")
     options = parser.parse_args()
+    make = partial(scenarios.make, shop=options.shop)
     if options.seed is not None:
-        return _one(options.seed, trace=options.trace, shrinking=not options.no_shrink)
+        return _one(make(options.seed), trace=options.trace, shrinking=not options.no_shrink)
     end = options.start + (options.seeds or 10**9)
-    return _many(range(options.start, end), options.jobs, shrinking=not options.no_shrink)
+    return _many(make, range(options.start, end), options.jobs, shrinking=not options.no_shrink)
 
 
-def _one(seed: int, *, trace: bool, shrinking: bool) -> int:
-    scenario = scenarios.make(seed)
+def _one(scenario: Scenario, *, trace: bool, shrinking: bool) -> int:
     report = run(scenario, keep_trace=trace)
     again = run(scenario)
     if trace:
@@ -111,13 +118,13 @@ def _one(seed: int, *, trace: bool, shrinking: bool) -> int:
     return 1
 
 
-def _many(seeds: range, jobs: int, *, shrinking: bool) -> int:
+def _many(make: Make, seeds: range, jobs: int, *, shrinking: bool) -> int:
     began = time.perf_counter()
     totals = dict.fromkeys(_COUNTED, 0)
     seconds, count = 0.0, 0
     failures: list[Report] = []
     try:
-        for report, took in reports(seeds, jobs):
+        for report, took in reports(make, seeds, jobs):
             count += 1
             seconds += took
             for name in totals:
@@ -139,7 +146,7 @@ def _many(seeds: range, jobs: int, *, shrinking: bool) -> int:
     )
     if failures:
         first = failures[0]
-        print(explain(scenarios.make(first.seed), first, shrinking=shrinking))
+        print(explain(make(first.seed), first, shrinking=shrinking))
     return 1 if failures else 0
 
 

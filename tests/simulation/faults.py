@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from .disk import VFS_NAME
-from .scenario import Fault
+from .scenario import GENTLE, Fault
 from .world import Process
 
 if TYPE_CHECKING:
@@ -16,17 +16,32 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 
-DEADLY = {"kill", "power", "kill_in_call", "disk_error", "disk_full", "blink_all", "relapse", "cramp", "crowd"}
+DEADLY = {
+    "kill",
+    "power",
+    "kill_in_call",
+    "disk_error",
+    "disk_full",
+    "blink_all",
+    "relapse",
+    "cramp",
+    "crowd",
+    "exit",
+}
 TRIES = 50
 
 
 class Faults:
-    """The injector that starts and ends the faults of a scenario."""
+    """The injector that starts and ends the faults of a scenario.
+
+    The run is ``calm`` as long as nothing has happened that may cost a transaction its turn or its row locks.
+    """
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._world = simulation.world
         self.over = False
+        self.calm = not (simulation.scenario.links_break or simulation.scenario.upgrade)
 
     def happen(self, fault: Fault) -> None:
         """Inject a fault that is due. Do nothing if the fault needs a leader or a running node and there is none."""
@@ -36,6 +51,7 @@ class Faults:
         if machine is None or not machine.part or (fault.kind in DEADLY and self._unnoticed(machine, fault.kind)):
             return
         self._world.note(f"-- {fault}")
+        self.calm = self.calm and fault.kind in GENTLE
         getattr(self, f"_{fault.kind}")(fault, machine)
 
     def end(self) -> None:
@@ -154,6 +170,14 @@ class Faults:
         if machine.process is not None:
             machine.process.stalled_until = self._world.now + 2 * fault.lasts
 
+    def _exit(self, _fault: Fault, machine: Machine) -> None:
+        machine.replace_host()
+
+    def _freeze(self, fault: Fault, machine: Machine) -> None:
+        """Pause an attached process, often until its turn is revoked or its row locks have expired."""
+        for guest in machine.guests[:1]:
+            guest.stalled_until = self._world.now + 6 * fault.amount
+
     def _kill_guest(self, fault: Fault, machine: Machine) -> None:
         if machine.guests:
             machine.kill_guest(machine.guests[0])
@@ -197,10 +221,7 @@ class Faults:
             self._later(fault, lambda each=each: (setattr(each.disk, "cramped", False), self._mend(each)))
 
     def _transfer(self, fault: Fault, machine: Machine) -> None:
-        """Make the leader hand leadership over to a voter that is ready."""
-        host = machine.host
-        if host is not None and machine.replica is not None:
-            host._driver.call(host._driver._with_replica, lambda replica: replica.handover.to_whoever_is_ready())
+        machine.hand_over()
 
     # Disks
 

@@ -66,7 +66,9 @@ class GuestBackend:
         begun: list[Any] = []
 
         def begin() -> Any:
-            session = host.begin_turn(Turn("process 4712", reason, **settings), pragmas, timeout=timeout)
+            session = host.begin_turn(
+                Turn(f"process {self._guest.pid}", reason, **settings), pragmas, timeout=timeout
+            )
             begun.append(session)
             if abandoned or not self._guest.alive:
                 session.rollback()

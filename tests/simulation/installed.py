@@ -18,6 +18,7 @@ import apsw
 import pysyncobj.syncobj as library
 
 from django_raftsqlite.common import disks, files, priority
+from django_raftsqlite.dbapi import cooperative, transaction
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, host, process
@@ -172,8 +173,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
                     put(module, name, getattr(threads, name))
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
-        for each in (host, calls):
-            put(each, "os", Substitute(each.os, getpid=lambda: 4711, urandom=chance.randbytes))
+        for each in (host, calls, transaction, cooperative):
+            put(each, "os", Substitute(each.os, getpid=lambda: world.process.pid, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))
         put(note, "boot", lambda: str(simulation.machine_of_process(world.process).power_failures))

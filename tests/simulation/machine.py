@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
-from django_raftsqlite.node.host import HostedNode
+from django_raftsqlite.node.host import STOP_TIMEOUT_SECONDS, HostedNode
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.replay.aborts import Work
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.replacing import Replacer
+from django_raftsqlite.sqlite.replay.row_locks import Holders
 
 from .disk import Disk
 from .history import NOTHING, Counter
@@ -189,6 +190,7 @@ class Machine:
             learner=self.learner,
             secret="s" * 16,
             timeout=scenario.timeout,
+            apply_timeout=scenario.apply_timeout,
             wal_limit=scenario.wal_limit,
             lease_timeout=scenario.lease_timeout,
             fixed_lease_timeout=scenario.fixed_lease_timeout,
@@ -213,6 +215,11 @@ class Machine:
     def members(self) -> Members:
         """The newest configuration in the machine's log, which is also available while the machine is down."""
         return self._members if self.log is None else self.log.members
+
+    @property
+    def row_locks(self) -> Holders:
+        """The published row locks that the running node has applied."""
+        return {} if self.replica is None else self.host._transactions._holders()
 
     def sync_seconds(self) -> float:
         mean = max(self.slow_sync, self.simulation.scenario.sync if self.simulation.ready else 0.0)
@@ -313,6 +320,32 @@ class Machine:
         if power:
             self.power_failures += 1
             self.disk.lose_power(self.world.random)
+
+    def hand_over(self) -> None:
+        """Make the node, if it leads, hand leadership over to a voter that is ready."""
+        if self.replica is not None:
+            driver = self.host._driver
+            driver.call(driver._with_replica, lambda replica: replica.handover.to_whoever_is_ready())
+
+    def replace_host(self) -> None:
+        """Let the host process exit in good order, as a recycled web worker does, and start another."""
+        process, host = self.process, self.host
+
+        def restart() -> None:
+            if self.process is process:
+                self.kill()
+                self.boot()
+
+        def leave() -> None:
+            host.end_turns()
+            deadline = self.world.now + STOP_TIMEOUT_SECONDS * (host.view.role == "leader")
+            while self.world.now < deadline and host._driver._successor_is_missing:
+                self.hand_over()
+                self.world.sleep(0.02)
+            self.world.soon(restart)
+
+        if self.replica is not None and process.alive and all(task.name != "exit" for task in process.tasks):
+            self.world.spawn(process, leave, "exit")
 
     def _end_process(self, process: Process) -> None:
         self.world.note(f"{self.address} dies")

@@ -212,6 +212,9 @@ class _Threading:
     def Thread(self, **arguments: Any) -> _Thread:
         return _Thread(self._world, **arguments)
 
+    def get_ident(self) -> int:
+        return self._world.ticket()[0].ident
+
     def __getattr__(self, name: str) -> Any:
         return getattr(real_threading, name)
 

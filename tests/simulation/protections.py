@@ -55,7 +55,7 @@ R, D, E, A, S, T, N = (
     for name in ("replication", "durability", "elections", "apply", "reads", "sessions", "snapshots")
 )
 
-M = "cluster.test_members"
+M, ROWS, IDS = "cluster.test_members", "simulation.test_row_locks", "simulation.test_ids"
 
 PROTECTIONS = (
     Protection(
@@ -591,5 +591,56 @@ PROTECTIONS = (
         "after a power failure, the last copy makes way for another history",
         switches.commits_unnoted,
         directed=("unit.raft.test_history::test_the_commit_index_survives_a_power_failure",),
+    ),
+    Protection(
+        "row locks",
+        "(design)",
+        "a write waits for the rows of a transaction that has stepped aside",
+        "transactions at read committed conflict",
+        switches.no_row_locks,
+        directed=(f"{ROWS}::test_writers_of_a_locked_row_are_served_in_order_and_others_pass",),
+    ),
+    Protection(
+        "locks at apply",
+        "(design)",
+        "a direct write that may meet a row lock is not executed",
+        "it changes a locked row",
+        switches.direct_writes_pass_locks,
+        directed=(f"{ROWS}::test_a_live_holder_is_awaited_for_timeout_plus_apply_timeout",),
+    ),
+    Protection(
+        "lost row locks",
+        "(design)",
+        "a rebase checks the locks, and which rows change from what",
+        "two invoices get one number",
+        switches.row_locks_trusted,
+        directed=(f"{ROWS}::test_a_holder_that_has_lost_its_row_never_commits_a_number_that_another_got",),
+    ),
+    Protection(
+        "reserved ids",
+        "(design)",
+        "a turn ends by reserving the ids of new rows",
+        "another row gets an open transaction's id",
+        switches.ids_unreserved,
+        directed=(f"{IDS}::test_a_pause_beyond_lease_timeout_costs_no_id",),
+    ),
+    Protection(
+        "the last turn",
+        "(design)",
+        "a host lets a transaction step aside before it exits",
+        "a recycled worker costs an id",
+        switches.hosts_exit_at_once,
+        directed=(f"{IDS}::test_a_host_that_exits_in_good_order_costs_no_id",),
+    ),
+    Protection(
+        "pending commits",
+        "(design)",
+        "a connection waits for the COMMITs that it saw on scratch",
+        "`get_or_create()` raises `IntegrityError`",
+        switches.pending_commits_unawaited,
+        directed=(
+            f"{IDS}::test_a_read_finds_the_row_that_made_an_insert_fail",
+            f"{IDS}::test_a_read_finds_the_row_that_a_transaction_saw_before_its_rollback",
+        ),
     ),
 )

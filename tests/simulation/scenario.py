@@ -41,6 +41,7 @@ class Scenario:
     - ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
     - ``unequal_disks``: crowded disks differ in their free space.
     - ``idle_snapshots``: in the end, a member returns to an idle cluster whose logs were truncated meanwhile.
+    - ``shop``: most transactions lock shared rows, at both isolation levels.
     """
 
     seed: int
@@ -52,6 +53,7 @@ class Scenario:
     guests: int
     keys: int
     timeout: float = 5.0
+    apply_timeout: float = 60.0
     lease_timeout: float = 1.0
     fixed_lease_timeout: bool = False
     wal_limit: int = 64 * 1024 * 1024
@@ -78,6 +80,7 @@ class Scenario:
     bulky: bool = False
     unequal_disks: bool = False
     idle_snapshots: bool = False
+    shop: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """Return a copy of the scenario without the faults at the given positions."""
@@ -127,12 +130,17 @@ OF_ONE = {
     "foreign",
     "dread",
     "congest",
+    "exit",
+    "freeze",
 }
 """The kinds of fault that affect only one member and that member's links."""
 
+GENTLE = ("exit", "transfer", "kill_guest", "clock_jump", "back_up")
+"""The kinds of fault that must cost no surviving transaction an id or a row lock."""
 
-def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
-    """Return the scenario of a seed."""
+
+def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool = False) -> Scenario:
+    """Return the scenario of a seed. Three of ten have the shop even if ``shop`` does not ask for it."""
     chance = random.Random(f"scenario {seed}")
     nodes = chance.choice([1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
     seconds = chance.choice([2.0, 4.0, 6.0])
@@ -216,7 +224,7 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         when, who = round(disks.uniform(0.0, seconds / 2), 4), disks.randrange(nodes)
         faults.append(Fault(when, "crowd", who, other=int(disks.random() < 0.25), amount=round(disks.random(), 4)))
     faults.sort(key=lambda fault: fault.at)
-    return Scenario(
+    scenario = Scenario(
         seed=seed,
         nodes=nodes,
         seconds=seconds,
@@ -252,3 +260,18 @@ def make(seed: int, *, kinds: dict[str, int] | None = None) -> Scenario:
         small_cache=poisoned and poisons.random() < 0.5,
         damaged=nodes > 2 and apart.random() < 0.5,
     )
+    return _with_shop(scenario) if shop or random.Random(f"shop {seed}").random() < 0.3 else scenario
+
+
+def _with_shop(scenario: Scenario) -> Scenario:
+    """Add the shop's clients, hosts that exit and guests that freeze. Sometimes only gentle faults come first."""
+    chance = random.Random(f"shop faults {scenario.seed}")
+    calm = chance.choice([0.0, 0.0, 2.0])
+    faults = [replace(fault, at=round(fault.at + calm, 4)) for fault in scenario.faults]
+    seconds = scenario.seconds + calm
+    for kind in chance.choices(["exit", "freeze"], k=chance.choice([0, 2, 3])):
+        when = round(chance.uniform(0.0 if kind in GENTLE else calm, seconds), 4)
+        faults.append(Fault(when, kind, chance.randrange(scenario.nodes), amount=round(chance.random(), 4)))
+    faults.sort(key=lambda fault: fault.at)
+    links_break = scenario.links_break and not calm
+    return replace(scenario, shop=True, guests=1, seconds=seconds, faults=tuple(faults), links_break=links_break)

@@ -40,6 +40,7 @@ from .network import Network
 from .poisons import Poisons
 from .restores import Restores
 from .scenario import Scenario
+from .shop import READ_COMMITTED, Books
 from .storage import Storage
 from .world import Process, Violation, World
 
@@ -73,6 +74,9 @@ class Report:
     restores: int = 0
     archived: int = 0
     moments: int = 0
+    read_committed: int = 0
+    deadlocks: int = 0
+    lost_races: int = 0
     events: int = 0
 
 
@@ -95,6 +99,7 @@ class Simulation:
         self.checks = Checks(self)
         self.network.voted = self.checks.voted
         self.history = History(lambda: self.world.now)
+        self.books = Books()
         self.faults = Faults(self)
         self.poisons = Poisons(self)
         self.desk = Disk(self.world, folder / "desk")
@@ -248,7 +253,7 @@ class Simulation:
 
     def _set_up(self) -> None:
         def act(connection: Connection) -> None:
-            set_up(connection, self.scenario.keys, services=self.scenario.services)
+            set_up(connection, self.scenario)
             if self.scenario.bulky:
                 connection.execute("CREATE TABLE bulk (id INTEGER PRIMARY KEY, data)")
 
@@ -349,6 +354,9 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         restores=simulation.restores.count,
         archived=simulation.archived,
         moments=simulation.moments,
+        read_committed=simulation.books.outcomes[READ_COMMITTED],
+        deadlocks=simulation.books.outcomes["deadlock"],
+        lost_races=simulation.books.outcomes["lost race"],
         events=world.events,
     )
 

@@ -1,4 +1,4 @@
-"""The patches with which tests switch off each protection in the shell around pysyncobj."""
+"""The patches with which tests switch off each protection of transactions and of the shell around pysyncobj."""
 
 from __future__ import annotations
 
@@ -6,8 +6,13 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
+from django_raftsqlite.dbapi import script
+from django_raftsqlite.dbapi.executor import Executor
+from django_raftsqlite.dbapi.pinning import Pins
+from django_raftsqlite.node.apply import speculation
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard
+from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.cluster.aborts import Aborts
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
@@ -32,8 +37,12 @@ from django_raftsqlite.raft.storage.log import RaftLog
 from django_raftsqlite.raft.storage.milestones import Milestones
 from django_raftsqlite.raft.storage.motions import Step
 from django_raftsqlite.sqlite.file.foreign_writes import Watch
+from django_raftsqlite.sqlite.replay import machine
 from django_raftsqlite.sqlite.replay.ledger import Ledger
 from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.row_locks import Holder
+
+from .installed import Substitute
 
 Patch = tuple[Any, str, Any]
 
@@ -584,3 +593,40 @@ def commits_unnoted() -> list[Patch]:
 
 def lacking_leaders() -> list[Patch]:
     return [(Elections, "note_peer_commit", lambda _elections, _peer, _index, _term: None)]
+
+
+def no_row_locks() -> list[Patch]:
+    return [(Holder, "holds", lambda _holder, _lock: False)]
+
+
+def direct_writes_pass_locks() -> list[Patch]:
+    return [(machine, "may_be_blocked", lambda *_: False)]
+
+
+def row_locks_trusted() -> list[Patch]:
+    """Let a rebase compare only the results of writes, but neither their rows nor whether the locks still exist."""
+    original = script.Step.same
+
+    def same(step: script.Step, outcome: Any) -> bool:
+        if step.statement.sql.startswith("SELECT"):
+            return True
+        if step.digest and getattr(outcome, "footprint", None):
+            step.digest = outcome.footprint.digest
+        return original(step, outcome)
+
+    return [(script.Step, "same", same)]
+
+
+def ids_unreserved() -> list[Patch]:
+    return [(Pins, "highest", lambda _pins: {})]
+
+
+def hosts_exit_at_once() -> list[Patch]:
+    return [(Calls, "end_turns", lambda _calls: None)]
+
+
+def pending_commits_unawaited() -> list[Patch]:
+    return [
+        (Executor, "_catch_up_with", lambda _executor, _seen: None),
+        (speculation, "apsw", Substitute(speculation.apsw, SQLITE_CONSTRAINT=None)),
+    ]

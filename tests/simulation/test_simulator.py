@@ -338,10 +338,10 @@ def test_the_seeds_hold_faults_of_all_kinds() -> None:
     assert kinds == {
         *scenarios.KINDS,
         *("foreign", "join", "remove", "wipe", "back_up", "restore", "storage_down", "hinder", "dread"),
-        *("poison", "cramp", "relapse", "congest", "crowd"),
+        *("poison", "cramp", "relapse", "congest", "crowd", "exit", "freeze"),
     }
     assert {scenario.nodes for scenario in made} == {1, 2, 3, 4, 5, 6, 7}
-    for drawn in ("spared", "damaged", "reluctant", "links_break", "small_parts"):
+    for drawn in ("spared", "damaged", "reluctant", "links_break", "small_parts", "shop"):
         assert {getattr(scenario, drawn) for scenario in made} == {True, False}
     spared = {fault.kind for scenario in made if scenario.spared for fault in scenario.faults}
     assert spared <= {*scenarios.OF_ONE, "back_up", "restore", "storage_down"}

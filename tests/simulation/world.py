@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import itertools
 import random
 from collections.abc import Callable
 from typing import Any
@@ -34,6 +35,7 @@ class Process:
     def __init__(self, world: World, name: str) -> None:
         self.world = world
         self.name = name
+        self.pid = next(world.identifiers)
         self.alive = True
         self.tasks: dict[Task, None] = {}
         self.stalled_until = 0.0
@@ -77,6 +79,7 @@ class Task:
     def __init__(self, process: Process, name: str, target: Callable[[], Any]) -> None:
         self.process = process
         self.name = name
+        self.ident = next(process.world.identifiers)
         self.ticket = 0
         self.done = False
         self.joiners: list[tuple[Task, int]] = []
@@ -122,6 +125,7 @@ class World:
         self.now = 1000.0
         self.task: Task | None = None
         self.events = 0
+        self.identifiers = itertools.count(1000)  # of processes and threads
         self.trace: list[str] | None = [] if keep_trace else None
         self.recent: list[str] = []
         self.failure: BaseException | None = None

@@ -1,0 +1,85 @@
+"""What a transaction was told stays true on three machines: its ids, and the row that made its INSERT fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
+
+from .scripted import scripted
+from .test_row_locks import alone, atomic, results
+
+CREATE = "INSERT INTO created (name) VALUES ('') RETURNING id"
+MODES = ("DEFERRED", "IMMEDIATE", "CONCURRENT", "")
+
+
+def create_twice(cluster, mode, event, pause=2.0):
+    """Return the results of a transaction that creates a row and pauses, and of a write after ``event``."""
+    guest = cluster.guest(cluster.second)
+    holder = cluster.begin(cluster.second, atomic(cluster, CREATE, pause, mode=mode), guest)
+    cluster.let_pass(0.3)
+    event(guest)
+    cluster.let_pass(0.3)
+    return results(cluster, holder, cluster.begin(cluster.third, alone(CREATE)))
+
+
+def test_a_pause_beyond_lease_timeout_costs_no_id():
+    with scripted(fixed_lease_timeout=True) as cluster:
+        for number, mode in enumerate(MODES):
+            assert create_twice(cluster, mode, lambda _: None, 3.0) == [[2 * number + 1], [2 * number + 2]]
+
+
+def test_a_host_that_exits_in_good_order_costs_no_id():
+    with scripted() as cluster:
+        for number, mode in enumerate(MODES):
+            found = create_twice(cluster, mode, lambda _: cluster.second.replace_host())
+            assert found == [[2 * number + 1], [2 * number + 2]]
+
+
+@pytest.mark.parametrize("failure", ["crash", "freeze"])
+def test_a_transaction_conflicts_if_a_failure_has_cost_its_id(failure):
+    with scripted(fixed_lease_timeout=True) as cluster:
+
+        def fail(guest):
+            if failure == "freeze":
+                guest.stalled_until = cluster.world.now + 3.0
+            else:
+                cluster.second.kill()
+                cluster.second.boot()
+
+        for number, mode in enumerate(MODES, 1):
+            holder, other = create_twice(cluster, mode, fail)
+            assert isinstance(holder, TransactionConflict) and other == [number]
+
+
+def race(loser):
+    """Return what ``loser`` reads after a transaction that ran while another's COMMIT was under way."""
+    with scripted() as cluster:
+        cluster.network.delay = (0.03, 0.04)
+
+        def read_afterwards(connection):
+            alone(CREATE)(connection)
+            cluster.begin(cluster.second, atomic(cluster, "INSERT INTO only VALUES ('new')", mode="DEFERRED"))
+            while not cluster.second.host._lane._committing:
+                cluster.world.sleep(0.001)
+            connection.execute("BEGIN")
+            loser(connection)
+            connection.rollback()
+            return connection.execute("SELECT name FROM only WHERE name = 'new'").fetchall()
+
+        return cluster.do(cluster.second, read_afterwards).result
+
+
+def test_a_read_finds_the_row_that_made_an_insert_fail():
+    def insert(connection):
+        with pytest.raises(IntegrityError):
+            connection.execute("INSERT INTO only VALUES ('new')")
+
+    assert race(insert) == [("new",)]
+
+
+def test_a_read_finds_the_row_that_a_transaction_saw_before_its_rollback():
+    def delete(connection):
+        assert connection.execute("DELETE FROM only WHERE name = 'new'").rowcount == 1
+
+    assert race(delete) == [("new",)]

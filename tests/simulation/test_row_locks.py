@@ -1,0 +1,249 @@
+"""Row locks on three machines, in virtual time: who waits, for how long, and what a failure changes."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
+from django_raftsqlite.node.api import Ended
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+
+from .scripted import scripted
+
+ADD = "UPDATE account SET balance = balance + 1 WHERE id = {} RETURNING balance"
+FIRST, SECOND, THIRD, OTHER = map(ADD.format, range(4))
+LOCK_FIRST = f"SELECT balance FROM account WHERE id = 0 {FOR_UPDATE}"
+COUNT = "UPDATE counter SET n = n + 1 RETURNING n"
+
+
+def atomic(cluster, *steps, mode=""):
+    """Return a transaction of statements and pauses, at READ COMMITTED unless ``mode`` is given."""
+
+    def act(connection):
+        connection.read_committed, values = not mode, []
+        connection.execute(f"BEGIN {mode}")
+        for step in steps:
+            if isinstance(step, str):
+                values += [value for (value,) in connection.execute(step)]
+            else:
+                cluster.world.sleep(step)
+        connection.commit()
+        return values
+
+    return act
+
+
+def alone(sql):
+    return lambda connection: list(connection.execute(sql).fetchone())
+
+
+def hold(cluster, machine, *steps, published=True):
+    """Begin a transaction in an attached process. A write of another row makes it publish its locks."""
+    holder = cluster.begin(machine, atomic(cluster, *steps), cluster.guest(machine))
+    cluster.let_pass(0.1)
+    if published:
+        assert cluster.do(cluster.first, alone(OTHER)).seconds < 0.1
+    assert bool(cluster.first.row_locks) == published
+    return holder
+
+
+def results(cluster, *visits):
+    return [cluster.end(visit).result for visit in visits]
+
+
+def keep_busy(cluster, machine, act):
+    def repeat(connection):
+        while True:
+            act(connection)
+            cluster.world.sleep(0.05)
+
+    return cluster.begin(machine, repeat)
+
+
+def test_a_transaction_that_never_steps_aside_writes_one_entry():
+    with scripted() as cluster:
+
+        def count_entries(connection):
+            alone(OTHER)(connection)  # registers the process
+            before = cluster.checks.last_committed
+            atomic(cluster, LOCK_FIRST, 2.0, FIRST, "INSERT INTO created (name) VALUES (1) RETURNING id")(connection)
+            cluster.world.sleep(4.0)
+            return cluster.checks.last_committed - before
+
+        assert cluster.do(cluster.second, count_entries).result == 1
+
+
+def test_writers_of_a_locked_row_are_served_in_order_and_others_pass():
+    with scripted() as cluster:
+        visits = [hold(cluster, cluster.second, FIRST, 2.0)]
+        kinds = [atomic(cluster, FIRST, 0.05), alone(FIRST), atomic(cluster, FIRST, mode="DEFERRED"), alone(FIRST)]
+        for number, act in enumerate(kinds * 2):
+            visits.append(cluster.begin(cluster.machines[number % 3], act))
+            cluster.let_pass(0.1)
+        assert cluster.do(cluster.third, atomic(cluster, SECOND)).seconds < 0.1
+        assert results(cluster, *visits) == [[balance] for balance in range(101, 110)]
+        assert max(visit.seconds for visit in visits) < 2.3
+        cluster.let_pass(0.1)
+        assert not any(machine.row_locks for machine in cluster.machines)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_deadlock_ends_one_transaction_within_two_seconds_and_names_all(size):
+    with scripted() as cluster:
+        visits = [
+            cluster.begin(machine, atomic(cluster, ADD.format(number), 0.3, ADD.format((number + 1) % size)))
+            for number, machine in enumerate(cluster.machines[:size])
+        ]
+        (error,) = (each for each in results(cluster, *visits) if each != [101, 101] and each != [101, 102])
+        assert isinstance(error, TransactionConflict) and "deadlock" in str(error)
+        assert len(set(re.findall(r"transaction (\w{8}) \(", str(error)))) == size
+        assert max(visit.seconds for visit in visits) < 2.3
+
+
+def test_a_transaction_between_two_immediate_ones_is_no_deadlock():
+    with scripted() as cluster:
+        visits, immediate = [hold(cluster, cluster.second, FIRST, 1.0)], atomic(cluster, FIRST, mode="IMMEDIATE")
+        for act in (atomic(cluster, FIRST, 0.1, mode="IMMEDIATE"), atomic(cluster, SECOND, COUNT), immediate):
+            visits.append(cluster.begin(cluster.third, act))
+            cluster.let_pass(0.1)
+        first, second, between, last = results(cluster, *visits)
+        assert (first, between, sorted(second + last)) == ([101], [101, 1], [102, 103])
+
+
+@pytest.mark.parametrize("busy", [False, True], ids=["idle", "busy"])
+@pytest.mark.parametrize("victim", ["process", "follower", "leader", "silent leader"])
+def test_the_rows_of_a_killed_holder_are_free_within_five_seconds(victim, busy):
+    with scripted() as cluster:
+        machine = cluster.first if "leader" in victim else cluster.second
+        hold(cluster, machine, FIRST, 100.0)
+        if busy:
+            keep_busy(cluster, cluster.third, atomic(cluster, OTHER, 0.1))
+        cluster.let_pass(0.75)  # just after a renewal
+        if victim == "silent leader":
+            cluster.silence(machine)
+        machine.kill_guest(machine.guests[0])
+        if victim != "process":
+            machine.kill()
+        waiter = cluster.do(cluster.third, alone(FIRST))
+        assert waiter.result == [101] and 2.0 < waiter.seconds < 5.0
+
+
+def test_the_rows_of_a_killed_holder_become_free_although_nobody_waits():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, FIRST, 100.0)
+        cluster.second.kill(power=True)
+        cluster.wait(lambda: not cluster.first.row_locks, 5.0, "the rows are free")
+
+
+def test_a_live_holder_is_awaited_for_timeout_plus_apply_timeout():
+    with scripted(timeout=2.0, apply_timeout=6.0) as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 10.0)
+        early = [cluster.begin(cluster.third, act) for act in (alone(FIRST), atomic(cluster, FIRST))]
+        cluster.let_pass(3.0)
+        assert results(cluster, holder, cluster.begin(cluster.first, alone(FIRST))) == [[101], [102]]
+        for waiter in early:
+            assert isinstance(waiter.result, LeaseTimeout) and waiter.seconds == pytest.approx(8.0, abs=0.6)
+
+
+def test_rows_stay_held_while_slow_transactions_delay_the_renewals():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 12.0)
+        for machine in (cluster.first, cluster.third):
+            keep_busy(
+                cluster, machine, atomic(cluster, f"SELECT n FROM counter {FOR_UPDATE}", 1.55, COUNT, mode="DEFERRED")
+            )
+        assert results(cluster, holder) == [[101]]
+
+
+@pytest.mark.parametrize("published", [True, False], ids=["published", "within its turn"])
+@pytest.mark.parametrize(
+    ("change", "where"),
+    [(change, "second") for change in ("kill", "silence", "hand_over")]
+    + [("hand_over", "first"), ("replace_host", "first")],
+)
+def test_rows_stay_held_over_a_change_of_leader(change, where, published):
+    with scripted() as cluster:
+        holder = hold(cluster, getattr(cluster, where), LOCK_FIRST, 6.0, FIRST, published=published)
+        if change == "silence":
+            cluster.silence(cluster.first)
+        else:
+            getattr(cluster.first, change)()
+        waiter = cluster.begin(cluster.third, alone(FIRST))
+        assert results(cluster, holder, waiter) == [[100, 101], [102]]
+        assert cluster.checks.elections > 1
+
+
+def test_rows_stay_held_through_an_outage_of_the_whole_cluster():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 10.0)
+        for machine in cluster.machines:
+            machine.kill()
+        cluster.let_pass(5.0)
+        for machine in cluster.machines:
+            machine.boot()
+        assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
+
+
+def test_a_holder_that_has_lost_its_row_never_commits_a_number_that_another_got():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, "UPDATE counter SET n = n + 1", "SELECT n FROM counter", 1.0)
+        cluster.second.guests[0].stalled_until = cluster.world.now + 6.0
+        assert cluster.do(cluster.third, alone(COUNT)).result == [1]
+        assert isinstance(cluster.end(holder).result, TransactionConflict)
+
+
+def test_a_restore_frees_all_rows():
+    with scripted(restores=True) as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 3.0)
+        cluster.restores.back_up(cluster.first)  # with the locks
+        cluster.wait(lambda: cluster.restores.backups, 1.0, "the backup is taken")
+        waiter = cluster.begin(cluster.third, alone(FIRST))
+        cluster.let_pass(0.2)
+        cluster.restores.restore(cluster.first, 0.0)
+        assert results(cluster, waiter) == [[101]] and waiter.seconds < 1.0
+        assert "restored" in str(cluster.end(holder).result) and not cluster.first.row_locks
+
+
+@pytest.mark.parametrize("ended", [0, 1], ids=["holder", "waiter"])
+def test_an_operator_frees_the_rows_of_a_transaction_by_ending_it(ended):
+    with scripted() as cluster:
+        visits = [hold(cluster, cluster.second, FIRST, THIRD, 4.0), hold(cluster, cluster.third, SECOND, THIRD)]
+        cluster.let_pass(0.6)
+        locks, host = cluster.first.row_locks, cluster.first.host
+        names = sorted(locks, key=lambda name: locks[name].since)
+        assert f"waiting for a row of {names[0]}" in cluster.third.host._transactions.to_report()[0]
+        assert (
+            "was ended"
+            in cluster.do(cluster.first, lambda _: host.end_transaction(names[ended], "test", timeout=1)).result
+        )
+        writer = cluster.do(cluster.first, alone(ADD.format(ended)))
+        assert writer.result == [101] and writer.seconds < 1.0
+        found = results(cluster, *visits)
+        assert isinstance(found.pop(ended), Ended) and found == [[101, 101]]
+
+
+def test_a_member_that_catches_up_by_snapshot_knows_the_locks():
+    with scripted(log_entries=5) as cluster:
+        cluster.third.kill()
+        holder = hold(cluster, cluster.second, FIRST, 7.0)
+        cluster.do(cluster.first, lambda connection: [alone(COUNT)(connection) for _ in range(30)])
+        cluster.let_pass(2.0)
+        cluster.third.boot()
+        cluster.wait(lambda: cluster.checks.snapshots, 4.0, "the member takes a copy")
+        assert cluster.third.row_locks == cluster.first.row_locks != {}
+        assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
+
+
+def test_transactions_are_immediate_until_all_members_know_row_locks(monkeypatch):
+    monkeypatch.setattr("tests.simulation.machine.OLD", (1, 4))
+    with scripted(upgrade=True) as cluster:
+        waits = []
+        for machine in cluster.machines:
+            machine.restart_upgraded()
+            cluster.let_pass(3.0)
+            holder = hold(cluster, machine, FIRST, 2.0, published=False)
+            waits.append(round(cluster.do(cluster.first, alone(OTHER)).seconds))
+            assert results(cluster, holder) == [[100 + len(waits)]]
+        assert waits == [2, 2, 0]
