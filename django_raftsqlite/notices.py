@@ -24,7 +24,7 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from .common.clock import monotonic
-from .common.shortages import outlives_shortages
+from .common.shortages import outlives_shortages, start_thread
 from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
 __all__ = [
@@ -274,7 +274,7 @@ class Notifier:
     def _need_thread(self) -> None:
         self._waited = monotonic()
         if not self._running:
-            threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True).start()
+            start_thread(threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True))
             self._running = True
 
     @outlives_shortages

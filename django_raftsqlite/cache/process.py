@@ -15,7 +15,7 @@ from typing import NamedTuple
 import apsw
 from django.db import connections
 
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
 from ..gateway.batches import Answer
@@ -106,7 +106,7 @@ class ProcessCache:
             adopt_orphans(store.folder, self._adopt)
             store.on_close(self.close)
             try:
-                threading.Thread(target=self._retry_deletions, name="raftsqlite-cache", daemon=True).start()
+                start_thread(threading.Thread(target=self._retry_deletions, name="raftsqlite-cache", daemon=True))
             except RuntimeError:
                 self.close()  # which gives the adopted keys back
                 raise

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..gateway import Gateway
 from .outbox import Outbox
 from .table import AFTER, NEWEST, TABLE, Kind, Row
@@ -211,7 +211,7 @@ class Inbox:
 
     def _queue(self, channel: str) -> _Queue:
         if not self._running:
-            threading.Thread(target=self._follow, name="raftsqlite-channels", daemon=True).start()
+            start_thread(threading.Thread(target=self._follow, name="raftsqlite-channels", daemon=True))
             self._running = True
         if channel not in self._queues:
             self._queues[channel] = _Queue(self._capacity(channel))

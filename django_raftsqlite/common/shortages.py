@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import logging
+import mmap
 import resource
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,6 +22,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 PAUSE_SECONDS = 0.2
 LOG_INTERVAL_SECONDS = 10.0
+THREAD_BYTES = 32 * 1024 * 1024
 _ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
 _TEXTS = ("can't start new thread", "can't allocate")
 """Python raises a plain RuntimeError if it lacks a thread or a lock, so only the text identifies the cause."""
@@ -47,6 +50,23 @@ def is_reserved(descriptor: int) -> bool:
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return limit != resource.RLIM_INFINITY and descriptor >= limit - limit // 4
+
+
+def require_memory_for_thread() -> None:
+    """Raise RuntimeError unless this process may map enough memory for another thread.
+
+    ``Thread.start()`` waits forever if the new thread gets a stack, but no memory for its first Python call.
+    """
+    try:
+        mmap.mmap(-1, THREAD_BYTES, mmap.MAP_PRIVATE).close()
+    except OSError as error:
+        raise RuntimeError(f"can't start new thread: {error}") from error
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start a thread. Raises RuntimeError during a shortage."""
+    require_memory_for_thread()
+    thread.start()
 
 
 def log_shortage(work: str, cause: object) -> None:

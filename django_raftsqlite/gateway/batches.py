@@ -17,7 +17,7 @@ from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol
 
 from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi import reading
 from ..dbapi.connection import Connection
 from ..dbapi.errors import from_statement
@@ -241,7 +241,7 @@ class Sender:
 
     def _start(self) -> None:
         thread = threading.Thread(target=self._work, name="raftsqlite-batches", daemon=True)
-        thread.start()
+        start_thread(thread)
         self._thread = thread
         if multiprocessing.parent_process() is not None:
             Finalize(self, self.close, exitpriority=1)  # A multiprocessing child does not run atexit handlers.
@@ -456,7 +456,7 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[thr
                 host = open_node(connection.node.config).backend()
                 host.end_transaction(transaction._id, by, timeout=connection.timeout)
 
-    threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True).start()
+    start_thread(threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True))
     try:
         yield late
     finally:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from ..common.clock import boottime, monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi.errors import borrowed, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
 from ..node.api import Node
@@ -88,7 +88,7 @@ class Held:
         self._release_later = False
         self._checker: threading.Thread | None = None
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {request.name}", daemon=True)
-        self._thread.start()
+        start_thread(self._thread)
         node.before_close.append(self.release)
 
     @property
@@ -133,7 +133,7 @@ class Held:
 
         if self._checker is None or not self._checker.is_alive():
             self._checker = threading.Thread(target=check, name=self._thread.name, daemon=True)
-            self._checker.start()
+            start_thread(self._checker)
 
     def _note(self, renewed: float) -> None:
         if renewed > self.renewed:
@@ -163,7 +163,7 @@ class Held:
         if wait and self.lost is None and not _leave(self._node, self._request, RELEASE_TIMEOUT_SECONDS, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
             with contextlib.suppress(RuntimeError):  # Without a thread, the lock is free when its lease ends.
-                threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True).start()
+                start_thread(threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True))
 
     def _release_eventually(self) -> None:
         """Retry the release for the length of one lease. The loop pauses, as attempts fail at once in an outage."""

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -83,7 +83,7 @@ class Events:
             with self._mutex, suppress(RuntimeError):  # without a thread, the event waits for the next one
                 if self._thread is None and not self._closed:
                     thread = threading.Thread(target=self._run, name=f"raftsqlite-events {self._name}", daemon=True)
-                    thread.start()
+                    start_thread(thread)
                     self._thread = thread
 
     tell = emit

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from math import inf
 
 from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from .api import NodeConfig
 from .apply.reserve import has_space_to_continue
 
@@ -47,7 +47,7 @@ class Reopener:
         if self._thread is None or not self._thread.is_alive():
             name = f"raftsqlite-reopen {self._config.name.name}"
             self._thread = thread = threading.Thread(target=self._run, name=name, daemon=True)
-            thread.start()
+            start_thread(thread)
 
     @outlives_shortages
     def _run(self) -> None:

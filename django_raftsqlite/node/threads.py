@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 
 if TYPE_CHECKING:
     from ..raft.driver import RaftDriver
@@ -159,7 +159,7 @@ class Worker:
 
     def start(self) -> None:
         """Start the thread."""
-        self._thread.start()
+        start_thread(self._thread)
 
     def run(self, job: Callable[[], T], done: Callable[[T | Exception], object]) -> None:
         """Queue ``job``, after which ``done`` is called on the loop thread with the job's result or exception.

@@ -10,7 +10,7 @@ from contextlib import suppress
 from math import inf
 
 from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
@@ -44,7 +44,7 @@ class TurnWatcher:
             if self._thread is None and not self._closed:
                 thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
                 with suppress(RuntimeError):  # no thread is available, so the host would revoke the turn instead
-                    thread.start()
+                    start_thread(thread)
                     self._thread = thread
             self._watched[transaction] = step_aside, -inf if at_once else monotonic() + DELAY_SECONDS
             if at_once:
@@ -74,7 +74,7 @@ class TurnWatcher:
                 time.sleep(RETRY_SECONDS)
                 continue
             if (watched := self._watched.get(transaction)) is not None:
-                threading.Thread(target=watched[0], name="raftsqlite-step-aside", daemon=True).start()
+                start_thread(threading.Thread(target=watched[0], name="raftsqlite-step-aside", daemon=True))
 
     def _await_need(self) -> bool:
         """Wait until a transaction is worth a poll. Return False if the thread should end instead."""

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from ..common.clock import monotonic
 from ..common.priority import PRIORITY
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -103,7 +103,7 @@ class LoopThread:
         started: Future[None] = Future()
         self._thread = threading.Thread(target=self._main, args=(self._loop, started), name=self._name, daemon=True)
         try:
-            self._thread.start()
+            start_thread(self._thread)
         except RuntimeError:
             self._loop.close()
             raise

@@ -21,7 +21,7 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 
-from ..common.shortages import outlives_shortages
+from ..common.shortages import outlives_shortages, start_thread
 from ..configuration import configure
 from ..exceptions import OperationalError
 from ..node.process import ProcessNode
@@ -58,7 +58,7 @@ class Opening:
         """This process is a web server. Further calls have no effect."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="raftsqlite-opening", daemon=True)
-            self._thread.start()
+            start_thread(self._thread)
 
     def before_fork(self) -> None:
         """During the delay: open nothing here, and end the thread, so that the child does not inherit its locks."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import socket
 import subprocess
 import sys
@@ -101,6 +102,21 @@ def test_a_burst_of_writers_leaves_the_host_some_descriptors_and_is_served_in_th
         slow.commit()
         assert all(each.result().rowcount == 1 for each in burst)
         assert read(guest, "SELECT count(*), count(DISTINCT x) FROM t") == [(80, 80)]
+
+
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
+def test_a_host_at_its_limit_of_memory_refuses_processes_instead_of_hanging(tmp_path):
+    config = NodeConfig(name=tmp_path / "db.sqlite3", address="standalone", peers=("standalone",))
+    with ExitStack() as stack:
+        host = stack.enter_context(subprocess.Popen([sys.executable, "-c", HOST, config.name], stdin=subprocess.PIPE))
+        stack.callback(host.kill)
+        eventually(lambda: attach_node(config), "the host runs").close()  # its thread leaves a stack for reuse
+        limits = resource.getrlimit(resource.RLIMIT_AS)
+        resource.prlimit(host.pid, resource.RLIMIT_AS, (1, limits[1]))
+        with pytest.raises(HostLost, match="threads or memory"):
+            attach_node(config)
+        resource.prlimit(host.pid, resource.RLIMIT_AS, limits)
+        write(stack.enter_context(attached(config)), "CREATE TABLE t (x)", timeout=60.0)
 
 
 @pytest.mark.parametrize("error", [NO_FILE, MemoryError()], ids=repr)

@@ -19,7 +19,7 @@ import apsw
 from ...common.clock import monotonic
 from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
-from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage
+from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage, start_thread
 from ...raft.storage.motions import Verdict
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotBatchable
@@ -202,7 +202,7 @@ class Applier:
 
     def start(self) -> None:
         """Start the apply thread."""
-        self._thread.start()
+        start_thread(self._thread)
 
     def put(self, index: int, term: int, payload: bytes) -> None:
         """Queue a committed entry, to be applied after the next call of :meth:`wake`. Loop thread.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ...common.clock import monotonic
-from ...common.shortages import outlives_shortages
+from ...common.shortages import outlives_shortages, start_thread
 from ...sqlite.file.readers import ReaderPool
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -62,7 +62,7 @@ class SnapshotWatch:
 
     def start(self) -> None:
         """Start the thread."""
-        self._thread.start()
+        start_thread(self._thread)
 
     def close(self) -> None:
         """End the thread."""

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
 from ...common.clock import monotonic
-from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages
+from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, start_thread
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
 from ...sqlite.errors import StatementError
@@ -147,9 +147,9 @@ class AttachedNode:
         Raises HostLost.
         """
         self._watched = self._connect()
-        threading.Thread(
-            target=self._watch, args=(self._watched, ended), name="raftsqlite-watch", daemon=True
-        ).start()
+        start_thread(
+            threading.Thread(target=self._watch, args=(self._watched, ended), name="raftsqlite-watch", daemon=True)
+        )
 
     def close(self) -> None:
         """Detach from the host. The method is idempotent."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import __version__
 from ...common.clock import monotonic
-from ...common.shortages import is_reserved, log_shortage, outlives_shortages
+from ...common.shortages import is_reserved, log_shortage, outlives_shortages, start_thread
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
@@ -63,7 +63,7 @@ class AttachServer:
             thread = threading.Thread(
                 target=self._accept, args=(listener, stop), name="raftsqlite-attach", daemon=True
             )
-            thread.start()
+            start_thread(thread)
             # The stack unwinds in reverse order: wake the thread, join the thread, close the sockets.
             stack.callback(thread.join)
             stack.callback(stopper.shutdown, socket.SHUT_WR)
@@ -110,7 +110,7 @@ class AttachServer:
                     target=self._serve, args=(connection,), name="raftsqlite-attached", daemon=True
                 )
                 with self._mutex:
-                    thread.start()
+                    start_thread(thread)
                     self._connections[connection] = thread
             except (RuntimeError, MemoryError):
                 _refuse(sock, "threads or memory (raise TasksMax or `ulimit -u`)")

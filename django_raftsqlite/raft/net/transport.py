@@ -15,6 +15,7 @@ from math import inf
 from typing import Any, Protocol
 
 from ...common.addresses import split_address
+from ...common.shortages import require_memory_for_thread
 from ..clock import until_multiple
 from ..config import RaftConfig
 from .certificates import Certificates
@@ -433,6 +434,7 @@ async def _resolve(host: str, port: int) -> list[str]:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(host)
         return [host]
+    require_memory_for_thread()
     infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     if not infos:
         raise OSError(f"{host} has no IP address")
@@ -444,6 +446,7 @@ async def _listen(address: str) -> list[socket.socket]:
     host, port = split_address(address)
     sockets: list[socket.socket] = []
     absent: OSError | None = None
+    require_memory_for_thread()
     try:
         infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         for family, where in dict.fromkeys((info[0], info[4]) for info in infos):
