@@ -29,6 +29,14 @@ class NoBackup(Exception):
     """There is no such backup, or it does not match its manifest. The text has the reason."""
 
 
+class DamagedBackup(NoBackup):
+    """The data file of the backup ``manifest`` is not what was backed up."""
+
+    def __init__(self, manifest: Manifest, place: Place, problem: str) -> None:
+        super().__init__(f"{manifest.file} in {place} {problem}")
+        self.manifest = manifest
+
+
 @dataclass(frozen=True, slots=True)
 class Found:
     """A data file of a place. ``manifest`` is None if it is not a backup; ``problem`` has the reason."""
@@ -136,23 +144,23 @@ def name_for(alias: str, moment: datetime, index: int, identity: str, *, compres
 def fetch(place: Place, manifest: Manifest, target: Path, told: Callable[[int], object] = lambda _: None) -> None:
     """Write the SQLite file of a backup to ``target``, and check that it is what was backed up.
 
-    Raises NoBackup, PlaceError, OSError.
+    ``target`` is overwritten. Raises DamagedBackup, PlaceError, OSError.
     """
     name = manifest.file
     kept = target if manifest.compression is None else target.with_name(f"{target.name}.kept")
     with closing(place.open(name)) as file:
         found = _write(file, kept, manifest.size, told)
     if found != (manifest.sha256, manifest.size):
-        raise NoBackup(f"{name} in {place} is damaged: it does not match its manifest")
+        raise DamagedBackup(manifest, place, "is damaged: it does not match its manifest")
     if manifest.compression is not None:
         try:
             with gzip.open(kept) as file:
                 found = _write(file, target, manifest.database_size)
         except (gzip.BadGzipFile, zlib.error, EOFError) as error:
-            raise NoBackup(f"{name} in {place} cannot be unpacked: {error}") from error
+            raise DamagedBackup(manifest, place, f"cannot be unpacked: {error}") from error
         kept.unlink()
     if found != (manifest.database_sha256, manifest.database_size):
-        raise NoBackup(f"{name} in {place} does not contain the database that its manifest describes")
+        raise DamagedBackup(manifest, place, "does not contain the database that its manifest describes")
 
 
 def _write(
@@ -160,7 +168,7 @@ def _write(
 ) -> tuple[str, int]:
     """Write what a file holds to another one, though not much more than ``most`` bytes: SHA-256 and size."""
     digest, size = hashlib.sha256(), 0
-    with target.open("xb") as written:
+    with target.open("wb") as written:
         while size <= most and (block := source.read(BLOCK)):
             written.write(block)
             digest.update(block)

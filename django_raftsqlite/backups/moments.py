@@ -17,7 +17,7 @@ from ..sqlite.file.copying import need_space
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.machine import StateMachine
 from .archived_log import End, Log, NoMoment
-from .keeping import fetch
+from .keeping import DamagedBackup, fetch
 from .manifest import Manifest
 from .ownership import Left
 from .places import Place
@@ -159,11 +159,13 @@ def replay(
     progress: Progress = SILENT,
     *,
     warn: Callable[[str], object] | None = None,
+    on_damage: Callable[[str], object] | None = None,
 ) -> Reached:
     """Write the state of a moment to ``path``.
 
     Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
-    segments and backups record it. With ``warn``, another digest is only reported there.
+    segments and backups record it. With ``warn``, another digest is only reported there. A damaged backup is
+    reported to ``on_damage``, or else as progress, and the replay starts from the backup before it.
     Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
@@ -179,14 +181,18 @@ def replay(
             base, end = found
             if end is None and target.time is not None:
                 _check_later(kept, name, later, target.time)
-            need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
-            with progress.step(f"fetching {base.file} from {kept.place}", base.size) as told:
-                fetch(kept.place, base, path, told)
+            newest, base = base, _fetch_base(kept, base, path, progress, on_damage)
             progress.say(f"applying the log entries from {base.index + 1} on")
             following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
             without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
             aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
-            return _apply(config, log, base, end, path, aborts=aborts, warn=warn)
+            reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn)
+            if reached.index < newest.index:
+                raise NoMoment(
+                    f"the archive ends before the damaged {newest.file}. To accept the loss of the writes in "
+                    f"between: --to-index {reached.index}"
+                )
+            return reached
         if target.index is not None and name not in {left.next for left in kept.left.values()}:
             break  # a log that was restarted uses its indexes again: take the newest
         later.append(name)
@@ -194,6 +200,25 @@ def replay(
     raise NoMoment(
         f"there is no backup from before {target}: the oldest one is from {oldest.time}, log index {oldest.index}"
     )
+
+
+def _fetch_base(
+    kept: Kept, base: Manifest, path: Path, progress: Progress, on_damage: Callable[[str], object] | None
+) -> Manifest:
+    """Fetch ``base``, or else the newest undamaged backup before it in the same archive, and return that backup."""
+    earlier = [each for each in kept.backups if each.archive == base.archive and each.index < base.index]
+    while True:
+        need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
+        try:
+            with progress.step(f"fetching {base.file} from {kept.place}", base.size) as told:
+                fetch(kept.place, base, path, told)
+        except DamagedBackup as error:
+            if not earlier:
+                raise
+            base = earlier.pop()
+            (on_damage or progress.say)(f"Warning: {error}. Going on from {base.file} and the archive.")
+        else:
+            return base
 
 
 def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) -> None:

@@ -4,19 +4,25 @@ On its own, django-storages downloads a whole file into memory, or into the fold
 first byte can be read, and keeps up to 100 MB of an upload in memory. It stores names that end in ``.gz`` with a
 Content-Encoding, so the clients of Google and Azure decompress such files. On Azure it lists everything below a
 folder, with full names.
+
+A storage also inherits the project's settings for uploads, which often make files public. Backups ignore those.
 """
 
 from __future__ import annotations
 
 import io
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from copy import copy
 from functools import partial
+from pathlib import Path
 from posixpath import join, normpath
 from typing import IO, Any
 
+from django.conf import settings
 from django.core.files.base import File
-from django.core.files.storage import Storage
+from django.core.files.storage import Storage, storages
 
 PIECE = 4 * 1024 * 1024
 """Bytes per request; Google requires a multiple of 256 KiB."""
@@ -24,6 +30,16 @@ S3_PART = 5 * 1024 * 1024
 """The smallest part of an upload that S3 accepts. boto3 enlarges it if a file would have too many."""
 TRIES = 3
 """How often a piece is requested. The clients repeat failed requests, but boto3 no answer that breaks off."""
+
+_PRIVATE_ACLS = {
+    "private",
+    "bucket-owner-read",
+    "bucket-owner-full-control",
+    "bucketOwnerRead",
+    "bucketOwnerFullControl",
+}
+"""The ACLs that are sent. Others are left out, not replaced, because a bucket without ACLs may refuse any."""
+_FOR_VISITORS = re.compile(r"cache_?control|expires|content_?encoding", re.IGNORECASE)
 
 
 class Store:
@@ -51,17 +67,74 @@ class Store:
         saved: str = self.storage.save(path, File(content, path))
         return saved
 
+    def is_served(self) -> bool:
+        """Return whether the files share a bucket with uploads or static files. Such a bucket may be public."""
+        for alias in ("default", "staticfiles"):
+            with suppress(Exception):  # a fault in another storage must not stop a backup
+                if (bucket := _bucket(self.storage)) and bucket == _bucket(storages[alias]):
+                    return True
+        return False
+
     def _key(self, path: str) -> str:
         """Return the file's full name in the store."""
         return normpath(join(self.storage.location, path)).lstrip("/")
+
+
+class FileSystem(Store):
+    """Django's ``FileSystemStorage``. Only its own option sets the files' mode, not ``FILE_UPLOAD_PERMISSIONS``."""
+
+    def __init__(self, storage: Any) -> None:
+        storage = copy(storage)
+        storage.file_permissions_mode = storage._file_permissions_mode or 0o600
+        super().__init__(storage)
+
+    def is_served(self) -> bool:
+        """Return whether the files lie below ``MEDIA_ROOT``, which is the default location, or ``STATIC_ROOT``."""
+        roots = filter(None, (settings.MEDIA_ROOT, settings.STATIC_ROOT))
+        return any(Path(self.storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
+
+    def save(self, path: str, content: Any) -> str:
+        """See Store."""
+        file, mode = Path(self.storage.path(path)), self.storage.file_permissions_mode
+
+        class Private(File):  # type: ignore[type-arg]
+            def chunks(self, chunk_size: int | None = None) -> Iterator[bytes]:
+                with suppress(FileNotFoundError):  # a subclass may store the file elsewhere
+                    file.chmod(mode)  # Django does this only after it has written everything
+                yield from super().chunks(chunk_size)
+
+        saved: str = self.storage.save(path, Private(content, path))
+        return saved
+
+
+def _bucket(storage: Any) -> str | None:
+    return getattr(storage, "bucket_name", None) or getattr(storage, "azure_container", None)
+
+
+def _private_copy(original: Any) -> Any:
+    """Return a copy of a storage that sends no public ACL or grant, and no headers meant for browsers and CDNs."""
+
+    def is_private(name: str, value: Any) -> bool:
+        if name.lower() == "acl":
+            return value in _PRIVATE_ACLS
+        return "/groups/global/" not in value if name.startswith("Grant") else not _FOR_VISITORS.fullmatch(name)
+
+    storage = copy(original)
+    storage.gzip, storage.cache_control = False, None
+    if getattr(storage, "default_acl", None) not in _PRIVATE_ACLS:
+        storage.default_acl = None
+    inherited = storage.get_object_parameters
+    storage.get_object_parameters = lambda path: {
+        name: value for name, value in inherited(path).items() if value is None or is_private(name, value)
+    }
+    return storage
 
 
 class S3(Store):
     """``storages.backends.s3``."""
 
     def __init__(self, storage: Any) -> None:
-        storage = copy(storage)
-        storage.gzip = False
+        storage = _private_copy(storage)
         storage.transfer_config = copy(storage.transfer_config)
         storage.transfer_config.use_threads = False  # each thread would hold parts of its own
         storage.transfer_config.multipart_threshold = storage.transfer_config.multipart_chunksize = S3_PART
@@ -91,8 +164,7 @@ class Google(Store):
     """``storages.backends.gcloud``."""
 
     def __init__(self, storage: Any) -> None:
-        storage = copy(storage)
-        storage.gzip = False
+        storage = _private_copy(storage)
         storage.blob_chunk_size = PIECE
         super().__init__(storage)
 
@@ -117,7 +189,7 @@ class Azure(Store):
     """``storages.backends.azure_storage``."""
 
     def __init__(self, storage: Any) -> None:
-        storage = copy(storage)
+        storage = _private_copy(storage)
         storage.object_parameters = {**storage.object_parameters, "content_encoding": None}
         storage.timeout = None  # the default of 20 s is for a whole upload; Azure's own limits grow with the size
         super().__init__(storage)
@@ -152,6 +224,7 @@ class Azure(Store):
 
 
 _STORES: dict[str, type[Store]] = {
+    "django.core.files.storage.filesystem": FileSystem,
     "storages.backends.s3": S3,
     "storages.backends.gcloud": Google,
     "storages.backends.azure_storage": Azure,

@@ -127,6 +127,10 @@ class StoragePlace:
     def __str__(self) -> str:
         return f"{self._prefix}/ in {self._label}"
 
+    def is_served(self) -> bool:
+        """Return whether the place is among the files that visitors download."""
+        return self._store.is_served()
+
     def _name(self, name: str) -> str:
         return f"{self._prefix}/{name}".strip("/")
 

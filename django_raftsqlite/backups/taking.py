@@ -23,6 +23,7 @@ from ..common import files
 from ..common.clock import monotonic
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
+from ..node.disk_space import MAX_FLOOR_BYTES
 from ..node.integrity.suspect import SuspectMarker
 from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
@@ -30,11 +31,11 @@ from ..signals import send_backup_finished
 from ..sqlite import forking
 from ..sqlite.determinism.connections import Connection
 from ..sqlite.determinism.functions import register
-from ..sqlite.file.copying import BYTES_AT_ONCE, NoSpace, copy_database
+from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
 from .keeping import name_for
 from .manifest import SUFFIX, Manifest
-from .places import BLOCK, Place, PlaceError, check_kept, digest_of
+from .places import BLOCK, Place, PlaceError, StoragePlace, check_kept, digest_of
 from .progress import SILENT, Progress
 
 logger = logging.getLogger("django_raftsqlite.backups")
@@ -42,6 +43,8 @@ logger = logging.getLogger("django_raftsqlite.backups")
 SCRATCH = "backup-"
 """What the names of folders with unfinished copies begin with, in the node's folder; and how old they get:"""
 SCRATCH_SECONDS = 24 * 3600.0
+RESERVE_BYTES = MAX_FLOOR_BYTES + 2 * BYTES_AT_ONCE
+"""The disk space that a backup leaves to the node, which refuses writes below its floor."""
 
 
 class BackupFailed(Exception):
@@ -81,6 +84,12 @@ def take_backup(
     except BackupFailed as error:
         tell(None, error)
         raise
+    if isinstance(place, StoragePlace) and place.is_served():
+        logger.warning(
+            "%s is among the uploads or static files, so the backups may be public: name a separate bucket, "
+            "container or location in that storage's OPTIONS",
+            place,
+        )
     _note(config, place, manifest)
     tell(manifest, None)
     return manifest
@@ -109,15 +118,7 @@ class _Taking:
             with scratch_folder(self.config) as folder:
                 copy = folder / "copy.sqlite3"
                 manifest = self._copy(copy, identity)
-                kept = copy
-                if self.compress:
-                    kept = folder / "copy.gz"
-                    with self.progress.step("compressing", manifest.database_size) as told:
-                        _compress(copy, kept, told)
-                    copy.unlink()
-                with kept.open("rb") as file:
-                    sha256, size = digest_of(file)
-                manifest = replace(manifest, sha256=sha256, size=size)
+                kept, manifest = self._compressed(copy, manifest) if self.compress else (copy, manifest)
                 if problem is not None:
                     manifest = replace(manifest, database=None)  # it may never know of this one
                 self._keep(kept, manifest)
@@ -131,6 +132,34 @@ class _Taking:
             return manifest
         except (PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
             raise BackupFailed(str(error)) from error
+
+    @contextmanager
+    def _writing(self, what: str, total: int) -> Iterator[Callable[[int], object]]:
+        """Begin a step that may write to the node's disk. Each report of progress checks the free space."""
+        with self.progress.step(what, total) as on_progress:
+
+            def advance(size: int) -> None:
+                keep_reserve(self.config)
+                on_progress(size)
+
+            yield advance
+
+    def _compressed(self, copy: Path, manifest: Manifest) -> tuple[Path, Manifest]:
+        """Replace the copy by a compressed file, unless the disk cannot hold both."""
+        packed = copy.with_suffix(".gz")
+        try:
+            with self._writing("compressing", manifest.database_size) as told:
+                _compress(copy, packed, told)
+        except NoSpace as error:
+            if self.name is not None:  # the user's name for the file may promise gzip
+                raise
+            packed.unlink()
+            self.progress.say(f"the backup stays uncompressed: {error}")
+            return copy, replace(manifest, file=manifest.file.removesuffix(".gz"), compression=None)
+        copy.unlink()
+        with packed.open("rb") as file:
+            sha256, size = digest_of(file)
+        return packed, replace(manifest, sha256=sha256, size=size)
 
     def _claim(self, identity: str) -> Exception | None:
         """Record in the database that the backup is its own. Returns the reason if that fails."""
@@ -167,7 +196,8 @@ class _Taking:
         open_node(config).readers.permit()  # not before the file is as new as it ever was
         generation = SuspectMarker(config.folder).permit()
         moment = datetime.now(UTC)
-        with self.progress.step("copying", config.name.stat().st_size) as told:
+        keep_reserve(config, config.name.stat().st_size)
+        with self._writing("copying", config.name.stat().st_size) as told:
             copied = copy_database(config.name, copy, config.mode, lambda: told(BYTES_AT_ONCE))
         if SuspectMarker(config.folder).permit() != generation:
             raise BackupFailed("this node's file was replaced while it was copied")
@@ -216,8 +246,13 @@ class _Taking:
 
     def _keep(self, kept: Path, manifest: Manifest) -> None:
         place, progress = self.place, self.progress
-        with progress.step(f"writing {manifest.file} to {place}", manifest.size) as told, kept.open("rb") as file:
-            place.write(manifest.file, file, told)
+        with self._writing(f"writing {manifest.file} to {place}", manifest.size) as told, kept.open("rb") as file:
+            try:
+                place.write(manifest.file, file, told)
+            except PlaceError as error:
+                if isinstance(error.__cause__, NoSpace):  # a storage on the node's disk keeps the partial file
+                    place.delete(manifest.file)
+                raise
         try:
             with progress.step("verifying the stored backup", manifest.size) as told:
                 check_kept(place, manifest.file, manifest.sha256, manifest.size, told)
@@ -238,6 +273,11 @@ def _compress(source: Path, target: Path, told: Callable[[int], object]) -> None
         for block in iter(lambda: file.read(BLOCK), b""):
             packed.write(block)
             told(len(block))
+
+
+def keep_reserve(config: NodeConfig, size: int = 0) -> None:
+    """Raise NoSpace unless the node's disk can take ``size`` more bytes and keep :data:`RESERVE_BYTES` free."""
+    need_space(config.folder, size + RESERVE_BYTES - SPARE_BYTES)
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -11,7 +12,7 @@ from pathlib import Path
 from django.core.management.base import CommandError
 
 from ...backups.archived_log import End, NoMoment, upload_seconds
-from ...backups.keeping import Found, choose, find_backups
+from ...backups.keeping import DamagedBackup, Found, choose, find_backups
 from ...backups.manifest import Manifest
 from ...backups.moments import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.ownership import Owner, OwnerDescription
@@ -195,14 +196,34 @@ class States:
         return hosted_status(self.cluster.config) if self.for_file else open_node(self.cluster.config).status()
 
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
-        fetch_backup(self.place, manifest, progress_for(self.cluster), path)
+        try:
+            fetch_backup(self.place, manifest, progress_for(self.cluster), path)
+        except DamagedBackup as error:
+            return self._replace_damaged(error, path)
         what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"
         return State(manifest, manifest.index, manifest.moment, what)
 
+    def _replace_damaged(self, error: DamagedBackup, path: Path) -> State:
+        """Rebuild a damaged backup's state from an earlier backup and the archive, or else fetch the one before."""
+        damaged = error.manifest
+        earlier = self.backups[: self.backups.index(damaged)]
+        if not earlier:
+            raise error
+        warn = self.cluster.command.stderr.write
+        warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
+        if (kept := self._kept()) and damaged.archive is not None and earlier[-1].archive == damaged.archive:
+            with suppress(NoMoment):
+                return self._replay(replace(kept, backups=earlier), Target(damaged.index), path, current=True)
+        warn(f"Warning: no archive leads to {damaged.file}, so the writes since {earlier[-1].time} are missing.")
+        for suffix in ("-wal", "-shm"):  # of the failed replay
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+        return self._fetch_backup(earlier[-1], path)
+
     def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
         warn = self._warn if self.for_file else None
+        progress, on_damage = progress_for(self.cluster), self.cluster.command.stderr.write
         try:
-            reached = replay(self.cluster.config, kept, target, path, progress_for(self.cluster), warn=warn)
+            reached = replay(self.cluster.config, kept, target, path, progress, warn=warn, on_damage=on_damage)
         except NoMoment as error:
             hidden = [each for each in self.alike if each.origin not in {own.origin for own in self.backups}]
             if hidden:

@@ -13,6 +13,7 @@ import tracemalloc
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -263,3 +264,33 @@ def test_the_settings_in_the_documentation_are_those_of_these_tests(settings: Ca
     rows = re.findall(r"^\|.*\| `(storages\..*)` \| `(\{.*\})` \|$", PAGE.read_text(), re.MULTILINE)
     documented = ast.literal_eval(dict(rows)[given["BACKEND"]])
     assert documented.items() <= given["OPTIONS"].items()
+
+
+def test_backups_inherit_nothing_that_makes_uploads_public(make: Make) -> None:
+    everybody = 'uri="http://acs.amazonaws.com/groups/global/AllUsers"'
+    for inherited in (
+        {"AWS_DEFAULT_ACL": "public-read", "GS_DEFAULT_ACL": "publicRead", "AZURE_CACHE_CONTROL": "public"},
+        {
+            "AWS_S3_OBJECT_PARAMETERS": {"GrantRead": everybody},
+            "GS_DEFAULT_ACL": "public-read",
+            "AZURE_CACHE_CONTROL": "public",
+        },
+        {
+            "AWS_S3_OBJECT_PARAMETERS": {"ACL": "public-read", "CacheControl": "public"},
+            "GS_OBJECT_PARAMETERS": {"acl": "publicRead", "cache_control": "public"},
+            "AZURE_OBJECT_PARAMETERS": {"cache_control": "public"},
+        },
+    ):
+        with override_settings(**inherited):
+            storage = make()
+        with mock.patch.object(HTTPConnection, "send", autospec=True, side_effect=HTTPConnection.send) as send:
+            StoragePlace(storage, "raftsqlite", "the store").write("backup", io.BytesIO(b"x"), lambda _: None)
+            assert not re.search("public|AllUsers|x-amz-acl|predefinedAcl", str(send.call_args_list))
+            storage.save("picture", io.BytesIO(b"x"))
+            assert re.search("public|AllUsers", str(send.call_args_list)), "the project's own storage is unchanged"
+
+
+def test_a_bucket_that_also_holds_the_uploads_is_recognized(settings: Callable[[str], Settings], make: Make) -> None:
+    with override_settings(STORAGES={"default": settings("uploads")}):
+        assert StoragePlace(storages["default"], "raftsqlite", "the store").is_served()
+        assert not StoragePlace(make(), "raftsqlite", "the store").is_served()
