@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -159,6 +159,12 @@ storages: $(INSTALLED)  ## Backups and the archive on S3, Google Cloud Storage a
 
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
+
+bench-copy: $(INSTALLED)  ## Time and memory of raft copy from and to PostgreSQL, beside dumpdata and loaddata: ROWS=1000000.
+	$(BIN)/python -m benchmarks.copying --rows $(or $(ROWS),1000000)
+
+wagtail-trip: $(INSTALLED)  ## A Wagtail site goes from PostgreSQL to three nodes and back, as the manual says, and every table is compared.
+	$(BIN)/python -m tests.django_suite.wagtail_trip
 
 http-clients: $(INSTALLED)  ## The test suites of rqlite's clients that PyPI has, against the HTTP API of three nodes. Needs the ports 4001, 4003, 4005 and 1234.
 	$(BIN)/python -m tests.http_clients

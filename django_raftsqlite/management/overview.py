@@ -31,6 +31,7 @@ GROUPS = {
         "rows": "bring back single rows from a point in time",
         "drill": "prove that a restore would work",
         "load": "replace the database with a plain SQLite file",
+        "copy": "move all rows from or to PostgreSQL or SQLite",
     },
     "Repair": {
         "end": "roll back a transaction that blocks the others",

@@ -1,82 +1,38 @@
-"""The shop moves over to PostgreSQL, by the commands that docs/outgrowing.md says."""
+"""A site comes from PostgreSQL and leaves again, by the lines of docs/moving.md and docs/outgrowing.md."""
 
 from __future__ import annotations
 
-import os
-import re
-import shlex
-import subprocess
-import sys
-import xml.etree.ElementTree as ET
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
+from tests.support.postgresql import running_postgresql
+from tests.support.projects import Project, block, command
 
-from tests.support.postgresql import Postgresql, running_postgresql
-
-from .cluster import ROOT, TESTPROJECT
-
-AFTER = """
-from shop.models import Order
-last = Order.objects.order_by("pk").last().pk
-print(last, Order.objects.create(customer="first of the new times").pk)
-"""
+FILL = "User.objects.create(username='anna').user_permissions.add(3); User.objects.create().delete()"
+LOOK = "print(User.objects.values_list('pk', 'date_joined', 'user_permissions__codename').get())"
+NEXT = "; print(User.objects.create().pk)"
 
 
-@pytest.fixture
-def postgresql() -> Iterator[Postgresql]:
-    """One server, whose data ends with the test."""
+def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_path: Path) -> None:
+    site = Project(tmp_path, "bakery.settings")
+    site.run("-m", "django", "startproject", "bakery", ".")
+    ours = block("moving.md", "isolation_level") + block("moving.md", '["postgresql"]')
     with running_postgresql() as server:
-        yield server
+        old, new = server.new_database(), server.new_database()
+        site.use("old", f"DATABASES['default'] = {old}")
+        site.manage("migrate")
+        expected = site.shell(f"{FILL}; {LOOK}") + "\n3"
 
+        site.use("arriving", ours, f"DATABASES['postgresql'].update({old})")
+        site.manage(*command("moving.md", "migrate"))
+        site.manage(*command("moving.md", "copy"), "--yes")
 
-def manage(data: Path, *words: str, **environment: str) -> str:
-    done = subprocess.run(
-        [sys.executable, str(TESTPROJECT / "manage.py"), *words],
-        cwd=data,
-        env={**os.environ, "TESTPROJECT_DATA": str(data), **environment},
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == 0, f"{words}: {done.stdout}\n{done.stderr}"
-    return done.stdout
+        site.manage(*command("moving.md", "backup"))
+        site.use("plain", ours, block("moving.md", "plain.sqlite3"), "INSTALLED_APPS.remove('django_raftsqlite')")
+        assert site.shell(LOOK + NEXT) == expected
 
-
-def documented() -> dict[str, list[str]]:
-    """The commands of the page's last part, by their names."""
-    page = (ROOT / "docs" / "outgrowing.md").read_text().partition("## Moving to PostgreSQL")[2]
-    found = [shlex.split(words) for words in re.findall(r"^ +manage\.py (.*)$", page, re.MULTILINE)]
-    return {words[0]: words for words in found}
-
-
-def objects(path: Path) -> dict[tuple[str | None, str | None], str]:
-    """Everything in a dump: its text by model and primary key."""
-    found = list(ET.parse(path).getroot())
-    return {(each.get("model"), each.get("pk")): ET.tostring(each, encoding="unicode").strip() for each in found}
-
-
-def test_the_shop_moves_over_to_postgresql_with_its_rows_and_keys(
-    tmp_path: Path, postgresql: Postgresql
-) -> None:
-    commands = documented()
-    assert set(commands) == {"dumpdata", "migrate", "loaddata"}
-    there = {**postgresql.environment, "TESTPROJECT_ENGINE": "postgresql"}
-    manage(tmp_path, "migrate", "--verbosity", "0")
-    manage(tmp_path, "seed", "--admin", "admin")
-
-    manage(tmp_path, *commands["dumpdata"])
-    manage(tmp_path, *commands["migrate"], **there)
-    manage(tmp_path, *commands["loaddata"], **there)
-
-    before = objects(tmp_path / "site.xml")
-    manage(tmp_path, *commands["dumpdata"][:-1], "after.xml", **there)
-    after = objects(tmp_path / "after.xml")
-    assert len(before) > 100
-    assert {model for model, _ in before} >= {"shop.product", "shop.order", "shop.orderline", "auth.user"}
-    assert after == before
-
-    last, new = map(int, manage(tmp_path, "shell", "--verbosity", "0", "--command", AFTER, **there).split())
-    assert new == last + 1, "the sequences go on behind the keys that were loaded"
+        site.use("new", f"DATABASES['default'] = {new}")
+        site.manage(*command("outgrowing.md", "migrate"))
+        site.use("leaving", ours, f"DATABASES['postgresql'].update({new})")
+        site.manage(*command("outgrowing.md", "copy"), "--yes")
+        site.use("new", f"DATABASES['default'] = {new}")
+        assert site.shell(LOOK + NEXT) == expected

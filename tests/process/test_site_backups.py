@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -154,3 +155,71 @@ def test_status_names_a_database_that_has_data_and_no_archive(tmp_path, kept):
         assert "The database files has data and no archive" in site.raft("status")
         assert "The database files was left out: it has no archive" in site.raft("backup")
         assert backed_up(kept) == ["default"]
+
+
+def test_rows_come_back_as_they_were_stored_and_cleared_references_are_counted(tmp_path, kept):
+    with Site(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
+        site("migrate()", "from tests.process.copied.models import *", "import time", "fill('default')")
+        site.raft("backup")
+        original, before = site("content('default')"), site("now()")
+        site("Thing.objects.filter(pk=2).delete()")
+        assert "not restored: 2 in copied.Thing.favourite" in site.raft(f"rows copied.Proxy 2 --to {before}")
+        site.raft(f"rows copied.Thing 1 3 --to {before} --overwrite")
+        part = site("Pair.objects.all().delete()", "Part.objects.get().pk")
+        site.raft(f'rows copied.Pair ["{part}","2026-01-01"] --to {before}')
+        assert (site("content('default')"), site("saved")) == (original, [])
+
+
+def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, kept):
+    for name in ("Anna", "Bert"):
+        site(f"order({name!r}, 'a.jpg')")
+        site.raft("backup --compress")
+    moment = site("order('Cleo', 'c.jpg')", "now()")
+    for path in kept.glob("raftsqlite/default/*.gz"):
+        path.write_bytes(path.read_bytes()[:100])
+    assert site.raft(f"restore --to {moment} --yes").count("is damaged") == 2
+    assert list(site("photos()")) == ["Anna", "Bert", "Cleo"]
+    assert "are missing" not in site.raft("restore --yes")
+    assert list(site("photos()")) == ["Anna", "Bert"]
+    assert "is damaged" in site.raft(f"restore {path} --yes", status=1), "a named backup has no substitute"
+    assert "is damaged" in site.raft("drill", status=1)
+
+    alone = shutil.copytree(kept / "raftsqlite/default", kept / "alone", ignore=shutil.ignore_patterns("log"))
+    (alone / "log").mkdir()
+    assert "are missing" in site.raft(f"restore {alone} --yes")
+    assert site("photos()") == {}
+
+
+def test_a_backup_leaves_the_node_its_reserve(site, kept):
+    site(
+        "import os, pathlib, shutil",
+        "from django_raftsqlite.backups.taking import RESERVE_BYTES",
+        "from django_raftsqlite.sqlite.file import copying",
+        "from types import SimpleNamespace",
+        "connection.cursor().execute('CREATE TABLE noise AS SELECT randomblob(6000000)')",
+        "def usage(_):",
+        "    used = sum(path.stat().st_size for each in counted for path in pathlib.Path('..').glob(each))",
+        "    return SimpleNamespace(free=RESERVE_BYTES + room - used)",
+        "copying.shutil, room, counted = SimpleNamespace(disk_usage=usage), 9_000_000, ['site/*.raft/backup-*/*']",
+        "0",
+    )
+    assert "stays uncompressed" in site.raft("backup --database default --compress")
+    site.raft("drill --database default")
+    assert "MiB are needed" in site.raft("backup named.gz --compress", status=1)
+    before = sorted(kept.glob("raftsqlite/default/*"))
+    site("counted.append('kept/raftsqlite/default/*.sqlite3')", "room += 6_000_000", "0")
+    assert "cannot be written" in site.raft("backup --database default", status=1)
+    assert sorted(kept.glob("raftsqlite/default/*")) == before
+    site("room = 0", "0")
+    assert "copying" not in site.raft("backup --database default", status=1)
+
+
+def test_files_of_backups_are_private_and_a_public_directory_is_reported(tmp_path, kept, capfd):
+    with Site(tmp_path / "site", directory(kept), f"MEDIA_ROOT = {str(tmp_path)!r}") as site:
+        site("migrate()")
+        site.raft("backup")
+        site("archived()")
+    assert {path.stat().st_mode & 0o777 for path in kept.rglob("*") if path.is_file() and path.stat().st_size} == {
+        0o600
+    }
+    assert "the backups may be public" in capfd.readouterr().err

@@ -170,17 +170,20 @@ def _is_safe(cluster: Context) -> bool:
 
 def _ask(replacements: Sequence[Replacement]) -> None:
     names = [each.cluster.config.name.name for each in replacements]
-    if not sys.stdin.isatty():
-        raise CommandError(
-            f"all content of {' and '.join(names)} would be replaced: add --yes, or run this in a terminal"
-        )
     lines = [
         f"Everything in {each.cluster.alias} ({name}), on all members, will be replaced by {each.what}.\n"
         for each, name in zip(replacements, names, strict=True)
     ]
+    confirm(f"all content of {' and '.join(names)}", f"{''.join(lines)}Type the database's file name", names[-1])
+
+
+def confirm(what: str, question: str, word: str) -> None:
+    """Raise CommandError unless the user types ``word``, and so agrees that ``what`` is replaced."""
+    if not sys.stdin.isatty():
+        raise CommandError(f"{what} would be replaced: add --yes, or run this in a terminal")
     try:
-        answer = input(f"{''.join(lines)}Type the database's file name, {names[-1]}, to continue: ")
+        answer = input(f"{question}, {word}, to continue: ")
     except (KeyboardInterrupt, EOFError):
         raise CommandError("nothing was changed") from None
-    if answer.strip() != names[-1]:
+    if answer.strip() != word:
         raise CommandError("nothing was changed")

@@ -19,6 +19,7 @@ from ..verbs import (
     backup,
     backups,
     cert,
+    copy,
     drill,
     end,
     files,
@@ -88,6 +89,7 @@ VERBS: dict[str, Verb] = {
     "rows": rows,
     "drill": drill,
     "load": load,
+    "copy": copy,
     "files": files,
 }
 """The verbs, in the order of ``--help`` and of docs/commands.md."""

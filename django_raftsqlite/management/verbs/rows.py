@@ -12,13 +12,14 @@ from typing import Any
 from django.apps import apps
 from django.core.exceptions import ValidationError
 from django.core.management.base import CommandError
-from django.db import DatabaseError, router, transaction
+from django.db import DatabaseError, connections, router, transaction
 
 from ...backups.exporting import export
 from ...backups.moments import Target, written
 from ...backups.restoring import catch_up
 from ...backups.rows import Found, Past, Row, opened
 from ...backups.taking import scratch_folder
+from ...gateway.connections import serializable
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name
@@ -59,20 +60,25 @@ def run(context: Context) -> None:
         with scratch_folder(cluster.config) as folder:
             export(cluster.config, fetch, folder / "past.sqlite3", progress_for(cluster))
             with opened(folder / "past.sqlite3") as past:
-                found = past.compare(_named(past, model, keys, time), cluster.alias)
+                found = past.compare(_named(past, model, keys, time, cluster.alias), cluster.alias)
         _write(cluster, found, time)
     except DatabaseError as error:
         raise CommandError(f"the rows were not brought back: {error}") from error
 
 
-def _named(past: Past, model: Any, keys: Sequence[Any], time: datetime) -> list[Row]:
-    found = [past.rows(model, model._meta.pk, key) for key in keys]
+def _named(past: Past, model: Any, keys: Sequence[Any], time: datetime, using: str) -> list[Row]:
+    found = [past.rows(model, _stored_key(model, key, using)) for key in keys]
     if absent := [str(key) for key, rows in zip(keys, found, strict=True) if not rows]:
         raise CommandError(
             f"nothing was changed: {model._meta.label} had no row {', '.join(absent)} at {written(time)}. Choose a "
             "time after the row was created, and before it was deleted"
         )
     return [row for rows in found for row in rows]
+
+
+def _stored_key(model: Any, key: Any, using: str) -> dict[str, Any]:
+    parts = zip(model._meta.pk_fields, key if model._meta.is_composite_pk else [key], strict=True)
+    return {field.column: field.get_db_prep_value(value, connections[using]) for field, value in parts}
 
 
 def _write(cluster: Context, found: Found, time: datetime) -> None:
@@ -83,16 +89,19 @@ def _write(cluster: Context, found: Found, time: datetime) -> None:
         )
     rows = [*found.missing, *found.changed]
     _bring_files(cluster, rows, time)
-    with transaction.atomic(using=cluster.alias):
+    with serializable(connections[cluster.alias]), transaction.atomic(using=cluster.alias):
         for row in found.missing:
             row.insert(cluster.alias)
         for row in found.changed:
-            row.live(cluster.alias).update(**row.values)
+            row.update(cluster.alias)
     counts = Counter(row.model._meta.label for row in rows)
     done = ", ".join(f"{count} of {label}" for label, count in counts.items())
     cluster.inform(
         f"These rows are back: {done}." if rows else "The rows are as they were then: nothing was changed."
     )
+    if found.nulled:
+        nulled = ", ".join(f"{count} in {name}" for name, count in found.nulled.items())
+        cluster.command.stderr.write(f"References that SET_NULL cleared were not restored: {nulled}.")
 
 
 def _bring_files(cluster: Context, rows: Sequence[Row], time: datetime) -> None:
@@ -100,19 +109,19 @@ def _bring_files(cluster: Context, rows: Sequence[Row], time: datetime) -> None:
     histories: dict[str, History] = {}
     for row in rows:
         for field, storage in file_fields(row.model):
-            if not row.values.get(field.attname):
+            if not row.values.get(field.column):
                 continue
-            name, store = clean_name(row.values[field.attname]), storage.store
+            name, store = clean_name(row.values[field.column]), storage.store
             if storage.database not in histories:
                 histories[storage.database] = History(store, time.timestamp())
             holder, present = histories[storage.database].holder(name), store.find(name)
             if holder is None:
                 cluster.command.stderr.write(f"the file {name!r} of {row} is gone, so its {field.name} is empty")
-                row.values[field.attname] = ""
+                row.values[field.column] = ""
             elif holder.entry != present:
                 content = store.read(holder.entry, 0, holder.entry.size)
                 rename = partial(_other_name, storage, name, field.max_length)
-                saved = row.values[field.attname] = store.save(name, content, size=holder.entry.size, rename=rename)
+                saved = row.values[field.column] = store.save(name, content, size=holder.entry.size, rename=rename)
                 cluster.inform(f"The file of {row} is back, as {saved!r}.")
 
 

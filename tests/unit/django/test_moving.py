@@ -174,14 +174,10 @@ def test_a_site_with_foreign_keys_full_text_search_and_generated_columns_moves_o
 
 
 def test_the_settings_for_somebody_elses_application_are_valid_whatever_it_had(tmp_path: Path) -> None:
-    (block,) = (each for each in blocks("moving.md", "python") if "IMMEDIATE" in each)
+    (block,) = (each for each in blocks("moving.md", "python") if "isolation_level" in each)
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db.sqlite3"}
     names = {"DATABASES": {"default": database}, "INSTALLED_APPS": ("theirs",)}
     exec(block, names)
     found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
-    assert (found.transaction_mode, found.reads.level, found.node.fixed_lease_timeout) == (
-        "IMMEDIATE",
-        "leader",
-        False,
-    )
+    assert found.read_committed and found.reads.level in {"request", "leader"}
     assert names["INSTALLED_APPS"] == ["django_raftsqlite", "theirs"]

@@ -1,0 +1,144 @@
+"""``manage.py raft copy`` moves a site's rows between this backend and PostgreSQL or Django's SQLite backend."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import apsw
+from django.core.management.base import CommandError
+from django.db import Error, connections, transaction
+from django.db.migrations.loader import MigrationLoader
+
+from ...backups.copying import Copy, CopyFailed
+from ...backups.engines import Engine, Postgresql, Sqlite
+from ...backups.restoring import catch_up, from_fetched
+from ...backups.taking import keep_reserve
+from ...sqlite.determinism.connections import open_reader, open_writer
+from ...sqlite.file.copying import copy_database
+from ...status import aliases
+from ..arguments import Verbs, add_settings
+from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser("copy", help="copy all models' rows from or to PostgreSQL or SQLite, and compare them")
+    parser.add_argument("--from", dest="source", required=True, metavar="ALIAS", help="the database to read")
+    parser.add_argument("--to", dest="target", required=True, metavar="ALIAS", help="a migrated database")
+    parser.add_argument("--inexact", action="store_true", help="accept values that change, such as long decimals")
+    add_replacing(parser)
+    add_settings(parser)
+
+
+@backup_errors()
+def run(context: Context) -> None:
+    """Replace the target's rows in one step, after they were compared with one snapshot of the source."""
+    source, target = context.of(context.options["source"]), context.of(context.options["target"])
+    old, new = _connections(source.alias, target.alias)
+    try:
+        _check_migrations(source, target)
+        if not context.options["yes"]:
+            what = f"the rows of all models in {target.alias} ({new.settings_dict['NAME']})"
+            confirm(what, f"This replaces {what}.\nType its alias", target.alias)
+        if target.alias in aliases():
+            copy = _copy_to_cluster(source, target)
+        else:
+            with _opened(target, writes=True) as engine:
+                copy = _copy(source, engine)
+    except CopyFailed as error:
+        raise CommandError(f"nothing was changed: {error}") from error
+    except (Error, apsw.Error, old.Database.Error, new.Database.Error) as error:
+        raise CommandError(f"the copy failed, and can be run again: {error}") from error
+    for note in copy.notes:
+        context.command.stderr.write(note)
+    context.inform(f"done: {copy.rows:,} rows of {len(copy.written)} tables were copied and compared.")
+
+
+def _connections(*names: str) -> list[Any]:
+    for name in names:
+        if name not in connections or connections[name].vendor not in {"sqlite", "postgresql"}:
+            raise CommandError(
+                f"{name!r} is no SQLite or PostgreSQL database; DATABASES has {', '.join(connections)}"
+            )
+    if not set(names) & set(aliases()):
+        raise CommandError('--from or --to must name a database whose ENGINE is "django_raftsqlite"')
+    found = [connections[name] for name in names]
+    if len({(each.vendor, Path(each.settings_dict["NAME"] or each.alias).resolve()) for each in found}) == 1:
+        raise CommandError("--from and --to name the same database")
+    return found
+
+
+def _check_migrations(source: Context, target: Context) -> None:
+    """Refuse different migrations. Records of migrations whose files are gone do not count."""
+    applied = {}
+    for side in (target, source):
+        if side.alias in aliases():
+            catch_up(side.config, side.options["timeout"])
+        loader = MigrationLoader(connections[side.alias])
+        applied[side.alias] = loader.applied_migrations.keys() & loader.graph.nodes.keys()
+    for alias, own in applied.items():
+        if lacking := set.union(*applied.values()) - own:
+            raise CopyFailed(
+                f"{alias} lacks {len(lacking)} of the other database's migrations, such as {'.'.join(min(lacking))}. "
+                'Run manage.py migrate while it is the "default" database'
+            )
+
+
+@contextmanager
+def _opened(side: Context, *, writes: bool = False) -> Iterator[Engine]:
+    """Yield a database within one transaction. A cluster is only read, from this machine's file."""
+    connection = connections[side.alias]
+    if side.alias in aliases():
+        catch_up(side.config, side.options["timeout"])
+        with closing(open_reader(side.config.name, side.config.registrars)) as reader, reader:
+            yield Sqlite(side.alias, reader, connection.timezone)
+    elif connection.vendor == "postgresql":
+        with transaction.atomic(side.alias), connection.cursor() as cursor:
+            if not writes:
+                cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            yield Postgresql(connection, side.options["timeout"])
+    else:  # atomic() would lock a source whose transaction_mode is IMMEDIATE
+        with connection.constraint_checks_disabled(), connection.connection as driver:
+            driver.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
+            yield Sqlite(side.alias, driver, connection.timezone)
+
+
+def _copy(source: Context, target: Engine) -> Copy:
+    with _opened(source) as engine:
+        copy = Copy(engine, target)
+        copy.run(progress_for(source), inexact=source.options["inexact"])
+    return copy
+
+
+def _copy_to_cluster(source: Context, target: Context) -> Copy:
+    """Fill a copy of the cluster's file, load it as ``raft load`` does, and read the rows back from the cluster."""
+    config = target.config
+    check_space = partial(keep_reserve, config)
+
+    def fill(path: Path) -> Copy:
+        copy_database(config.name, path, config.mode, check_space)
+        with closing(open_writer(path, config.registrars, durable=False)) as writer:
+            writer.pragma("journal_mode", "delete")
+            writer.pragma("foreign_keys", False)
+            with writer:
+                filled = _copy(source, Sqlite(target.alias, writer, connections[target.alias].timezone, check_space))
+        return filled
+
+    with from_fetched(config, fill, progress_for(target)) as (ready, copy):
+        confirmed = replace(target, options={**target.options, "yes": True})
+        replace_contents([Replacement(confirmed, ready, source.alias)])
+    target.inform("reading the rows back from the cluster")
+    with _opened(target) as engine:
+        for table, digest in copy.written:
+            if sum(map(table.digest, replace(table, engine=engine).batches())) != digest:
+                raise CommandError(
+                    f"the rows were loaded, but {table.model._meta.label} now differs from the source. Stop all "
+                    f"programs that write to {target.alias}, and run the command again"
+                )
+    return copy

@@ -1,0 +1,1 @@
+"""An application with the models that are hard to copy."""
