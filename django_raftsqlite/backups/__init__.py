@@ -1,1 +1,1 @@
-"""Backups of a database: how they are taken, kept, found again, and put in its place."""
+"""Taking, storing and restoring backups, and copying rows between databases."""

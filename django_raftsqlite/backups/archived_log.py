@@ -1,4 +1,4 @@
-"""The archive of a log, read: its entries in their order, as far as they are this database's."""
+"""Reads and prunes the archive of a database's Raft log."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class End(NamedTuple):
 
 
 class Log:
-    """The archive of one group's log in a place, and the digests that backups of it had at their log index.
+    """The archive of one cluster's log in a place, and the digests that the cluster's backups record.
 
     ``left`` is as for :class:`~.ownership.Owner`: from where an archive was left, the next one continues. Raises
     NoMoment if it is not complete, and PlaceError.
@@ -124,8 +124,8 @@ class Log:
     def entries(self, first: int) -> Iterator[LogEntry]:
         """Yield the entries from ``first`` on, without a gap and each once, up to the end of what is archived.
 
-        That may be a segment that was not written to its end. Two leaders may have archived the same entries; where
-        they are not the same, two databases did, and none of it is given.
+        The archive may end in an incomplete segment. Two leaders may have archived the same entries. If their
+        segments differ, two databases have shared the archive, and NoMoment is raised at the first difference.
         """
         return (entry for entry, _ in self.with_digests(first))
 
@@ -161,7 +161,7 @@ class Log:
                 # Another one may hold the same entries: this one was begun by a leader that died.
                 broken = f"; segment {name} cannot be used: {error}"
                 continue
-            parted = self._parted(entries, overlaps.get(name, ()))
+            parted = self._first_difference(entries, overlaps.get(name, ()))
             for entry in entries:
                 if entry[0] > self._last:
                     return
@@ -174,8 +174,8 @@ class Log:
                     yield entry, digests.get(entry[0], "")
             wanted, broken = name.last + 1, ""
 
-    def _parted(self, entries: list[LogEntry], overlapping: Iterable[SegmentName]) -> int | None:
-        """Return the first entry of which another segment has something else."""
+    def _first_difference(self, entries: list[LogEntry], overlapping: Iterable[SegmentName]) -> int | None:
+        """Return the index of the first entry that differs in an overlapping segment."""
         found = []
         for other in overlapping:
             with suppress(BadSegment):
@@ -198,9 +198,9 @@ class Log:
             yield from self._next.clocks(max(first, int(self._last) + 1))
 
     def aborts(self, first: int, last: float = inf, without: range = range(0)) -> dict[int, dict[int, Abort]]:
-        """Return the decisions from ``first`` to ``last``, by the entries that they are about and by their indexes.
+        """Return the aborts from ``first`` to ``last``, keyed by the aborted entry and then by their own index.
 
-        A decision lies behind its entry, and may lie behind the moment that is restored. The log indexes ``without``
+        An abort comes after its entry, and may come after the moment that is restored. The log indexes ``without``
         are known to hold none, so their segments are not read.
         """
         found = {} if self._next is None else self._next.aborts(max(first, int(self._last) + 1), last, without)

@@ -39,7 +39,7 @@ def check_target(config: NodeConfig, target: Path) -> None:
 
 
 def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress: Progress = SILENT) -> T:
-    """Check the database that ``get`` writes, as a restore does, and keep it as ``target``. Return what ``get`` did.
+    """Check the database that ``get`` writes, save it as ``target``, and return the result of ``get``.
 
     The work is done in a temporary folder beside ``target``. Raises RestoreFailed.
     """

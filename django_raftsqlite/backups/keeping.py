@@ -1,4 +1,4 @@
-"""The backups of a place: which there are, which are to go, and how one is had back."""
+"""Lists, prunes and fetches the backups in a place."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from .ownership import Owner, OwnerDescription
 from .places import BLOCK, Place, PlaceError
 
 UNFINISHED_KEPT = timedelta(hours=24)
-"""For so long, data without a manifest may yet get one."""
+"""How long a data file without a manifest is kept, because its backup may still be running."""
 
 _STAMP = "%Y%m%dT%H%M%SZ"
-_MADE = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?")
+_DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?")
 
 
 class NoBackup(Exception):
@@ -47,7 +47,7 @@ class Found:
 
 
 def find_backups(place: Place) -> list[Found]:
-    """Return the data files of a place: backups, oldest first, then what is not a backup. Raises PlaceError."""
+    """Return the data files of a place: backups, oldest first, then the other files. Raises PlaceError."""
     names = set(place.names())
     found, unfinished = [], []
     for name in names:
@@ -70,7 +70,7 @@ def find_backups(place: Place) -> list[Found]:
 
 
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
-    """Older releases round a backup's time down to the second. Within such a second, the log index decides."""
+    """Sort backups by time. Older releases round the time down, so the log index decides within their second."""
     moments = {each.moment for each in manifests}
 
     def order(manifest: Manifest) -> tuple[datetime, int]:
@@ -118,16 +118,16 @@ def prune(
         place.delete(name)
     before = (now or datetime.now(UTC)) - UNFINISHED_KEPT
     for each in found:
-        if each.manifest is None and _begun(each.name, owner, before):
+        if each.manifest is None and _is_abandoned(each.name, owner, before):
             place.delete(each.name + SUFFIX)
             place.delete(each.name)
             gone.append(each.name)
     return gone
 
 
-def _begun(name: str, owner: Owner, before: datetime) -> bool:
+def _is_abandoned(name: str, owner: Owner, before: datetime) -> bool:
     """Return whether an unfinished file is one of the owner's, by its name, and was begun before that moment."""
-    made = _MADE.fullmatch(name)
+    made = _DEFAULT_NAME.fullmatch(name)
     if made is None or not any(known.startswith(made[2]) for known in owner.backups):
         return False
     try:
@@ -137,19 +137,19 @@ def _begun(name: str, owner: Owner, before: datetime) -> bool:
 
 
 def name_for(alias: str, moment: datetime, index: int, identity: str, *, compress: bool) -> str:
-    """Return the name of a backup for which none was given."""
+    """Return the default file name for a backup."""
     return f"{alias}-{moment:{_STAMP}}-{index}-{identity[:8]}.sqlite3{'.gz' if compress else ''}"
 
 
-def fetch(place: Place, manifest: Manifest, target: Path, told: Callable[[int], object] = lambda _: None) -> None:
-    """Write the SQLite file of a backup to ``target``, and check that it is what was backed up.
+def fetch(place: Place, manifest: Manifest, target: Path, advance: Callable[[int], object] = lambda _: None) -> None:
+    """Write the SQLite file of a backup to ``target``, and verify its checksums.
 
     ``target`` is overwritten. Raises DamagedBackup, PlaceError, OSError.
     """
     name = manifest.file
     kept = target if manifest.compression is None else target.with_name(f"{target.name}.kept")
     with closing(place.open(name)) as file:
-        found = _write(file, kept, manifest.size, told)
+        found = _write(file, kept, manifest.size, advance)
     if found != (manifest.sha256, manifest.size):
         raise DamagedBackup(manifest, place, "is damaged: it does not match its manifest")
     if manifest.compression is not None:
@@ -164,21 +164,21 @@ def fetch(place: Place, manifest: Manifest, target: Path, told: Callable[[int], 
 
 
 def _write(
-    source: BufferedIOBase, target: Path, most: int, told: Callable[[int], object] = lambda _: None
+    source: BufferedIOBase, target: Path, most: int, advance: Callable[[int], object] = lambda _: None
 ) -> tuple[str, int]:
-    """Write what a file holds to another one, though not much more than ``most`` bytes: SHA-256 and size."""
+    """Copy a file, stopping soon after ``most`` bytes, and return the copy's SHA-256 and size."""
     digest, size = hashlib.sha256(), 0
     with target.open("wb") as written:
         while size <= most and (block := source.read(BLOCK)):
             written.write(block)
             digest.update(block)
             size += len(block)
-            told(len(block))
+            advance(len(block))
     return digest.hexdigest(), size
 
 
 def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None) -> Manifest:
-    """Return the backup with that name, whosever it is, or the owner's newest. Raises NoBackup."""
+    """Return the backup with that name, of any database, or else the owner's newest. Raises NoBackup."""
     found = list(found)
     if name is not None:
         for each in found:
@@ -202,7 +202,7 @@ def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None)
 
 
 def adopt(place: Place, owner: Owner, patterns: Iterable[str]) -> list[Manifest]:
-    """The backups with such names (``*`` stands for anything) that the owner does not know yet. Raises NoBackup."""
+    """Return the backups that match the glob patterns and are not yet the owner's. Raises NoBackup."""
     chosen: dict[str, Manifest] = {}
     found = [each.manifest for each in find_backups(place) if each.manifest is not None]
     for pattern in patterns:

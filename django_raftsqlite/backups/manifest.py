@@ -12,7 +12,7 @@ from typing import Any
 FORMAT = 1
 SUFFIX = ".json"
 LARGEST = 64 * 1024
-"""Bytes; a larger file is not a manifest."""
+"""The maximum size of a manifest, in bytes."""
 
 
 class ManifestError(ValueError):
@@ -25,10 +25,10 @@ class Manifest:
 
     ``size`` and ``sha256`` are those of the file as it is kept, ``database_size`` and ``database_sha256`` those of
     the SQLite file in it (``compression``: "gzip" or None). The database is as it was after the log entry ``index``
-    of ``term``; ``lineage``, ``digest`` and ``archive`` are hexadecimal, ``archive`` names the archive of the group's
+    of ``term``; ``lineage``, ``digest`` and ``archive`` are hexadecimal, ``archive`` names the archive of the Raft
     log, or is None where there was none. ``time`` is when it was read: ISO 8601, UTC. ``id`` names the backup, and
-    ``database`` the database that it is of: by the id of its first backup, hexadecimal as well. Versions that did not
-    know of these two wrote neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None.
+    ``database`` names the database by the id of its first backup. Both are hexadecimal, and manifests of older
+    releases have neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None.
     """
 
     file: str

@@ -1,4 +1,4 @@
-"""The state of a moment: a backup from before it, and what the archive holds of the log since, applied again."""
+"""Point-in-time recovery: replays the archived log on an earlier backup."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Reached:
 
 @dataclass(slots=True)
 class _Run:
-    """Entries that follow each other, all written at the moment or before it by the clocks of their leaders."""
+    """Consecutive log entries whose timestamps are not later than the requested moment."""
 
     first: int
     last: int
@@ -210,8 +210,8 @@ def _fetch_base(
     while True:
         need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
         try:
-            with progress.step(f"fetching {base.file} from {kept.place}", base.size) as told:
-                fetch(kept.place, base, path, told)
+            with progress.step(f"fetching {base.file} from {kept.place}", base.size) as advance:
+                fetch(kept.place, base, path, advance)
         except DamagedBackup as error:
             if not earlier:
                 raise
@@ -246,7 +246,7 @@ def _base(
 
 
 def _base_by_time(backups: list[Manifest], log: Log, time: datetime) -> tuple[Manifest, int | None] | None:
-    """The backups' times only tell where to begin reading. The clocks of the entries decide."""
+    """Choose the base by the entries' timestamps. The backups' times only say where to begin reading."""
     preceding = max((number for number, each in enumerate(backups) if each.moment <= time), default=0)
     for number in range(preceding, -1, -1):
         window = _Window(backups[number:], time)

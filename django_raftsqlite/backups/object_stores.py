@@ -1,4 +1,4 @@
-"""Object stores behind django-storages: files come back as they were written, with a small part of them in memory.
+"""Adapters that make Django storages keep files private and unchanged, and transfer them in bounded memory.
 
 On its own, django-storages downloads a whole file into memory, or into the folder for temporary files, before the
 first byte can be read, and keeps up to 100 MB of an upload in memory. It stores names that end in ``.gz`` with a
@@ -29,7 +29,7 @@ PIECE = 4 * 1024 * 1024
 S3_PART = 5 * 1024 * 1024
 """The smallest part of an upload that S3 accepts. boto3 enlarges it if a file would have too many."""
 TRIES = 3
-"""How often a piece is requested. The clients repeat failed requests, but boto3 no answer that breaks off."""
+"""How often a piece is requested. The clients retry failed requests, but boto3 does not retry a truncated answer."""
 
 _PRIVATE_ACLS = {
     "private",
@@ -54,7 +54,7 @@ class Store:
         return found
 
     def names(self, path: str, behind: str) -> list[str]:
-        """Return the names of the files in a folder that sort behind ``behind``."""
+        """Return the names of the files in a folder that sort after ``behind``."""
         return [name for name in self.storage.listdir(path)[1] if name > behind]
 
     def open(self, path: str) -> IO[bytes] | io.BufferedIOBase:
@@ -232,7 +232,7 @@ _STORES: dict[str, type[Store]] = {
 
 
 def store_of(storage: Storage) -> Store:
-    """Return how to use a storage; subclasses of those of django-storages are recognized."""
+    """Return the adapter for a storage's class, or for its nearest known base class."""
     for base in type(storage).__mro__:
         if base.__module__ in _STORES:
             return _STORES[base.__module__](storage)

@@ -1,8 +1,8 @@
-"""Whose backup is it? Several databases may keep theirs in one place, even copies of one database.
+"""Determines which database owns a backup. Several databases, even copies of one, may share a place.
 
 A database knows the ids of its own backups, which are in its log (:meth:`~..node.api.Backend.claim_backup`). So all
 members agree, restores change nothing, and a copy of a node's folder that runs elsewhere does not know the backups
-that the original takes later. The owner of a backup from before the group could do that is never certain.
+that the original takes later. The owner of a backup from before such records existed is never certain.
 
 A database that replaces a lost one also records the *source* of its content. It may restore the source's backups, but
 never removes them, since the source may be a production site that is still running.
@@ -57,7 +57,7 @@ class OwnerDescription(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """What the database ``alias`` knows about its backups.
+    """The records that the database ``alias`` has of its backups.
 
     These are their ids, its own id in them, and the current archive of its log, all hexadecimal. ``left`` has the
     archives that it left to a copy of itself. ``empty`` means that it has no tables except the package's own.
@@ -84,7 +84,7 @@ class Owner:
         return self.sources[-1:] == [manifest.origin] and self.whose(manifest) is not OwnerDescription.OWN
 
     def whose(self, manifest: Manifest) -> OwnerDescription:
-        """Return whose backup that is."""
+        """Return the owner of a backup."""
         if manifest.identity in self.backups:
             return OwnerDescription.OWN
         if manifest.database is None:
@@ -123,11 +123,11 @@ class Owner:
         found |= {each for each in old if each.archive in archives}
         if found:
             return [each for each in manifests if each in found]
-        return old if _may_be_one(old) else []
+        return old if _may_share_database(old) else []
 
 
-def _may_be_one(manifests: list[Manifest]) -> bool:
-    """Return whether these, in order of time, can be of one database: its log only grows."""
+def _may_share_database(manifests: list[Manifest]) -> bool:
+    """Return whether backups, sorted by time, can belong to one database, whose log index only grows."""
     indexes = [each.index for each in manifests]
     return indexes == sorted(indexes)
 
@@ -143,7 +143,7 @@ def record_source(config: NodeConfig, owner: Owner, manifest: Manifest, timeout:
 
 
 def owner_of(config: NodeConfig, alias: str) -> Owner:
-    """Read this from the node's file, whether a process hosts the node or not. Raises apsw.Error."""
+    """Read the Owner from the node's file, whether a process hosts the node or not. Raises apsw.Error."""
     if not config.name.exists():
         return Owner(alias)
     connection = open_for_inspection(config.name)

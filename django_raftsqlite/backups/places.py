@@ -1,4 +1,4 @@
-"""Where backups and segments of the archive are kept: a folder, or a storage of ``STORAGES``."""
+"""The places that store backups and archive segments: a folder, or a storage of ``STORAGES``."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LEFT_SECONDS = 24 * 3600.0
 
 
 class PlaceError(Exception):
-    """A place did not do what it was asked to. The text says where and why."""
+    """An operation on a place has failed. The message says where and why."""
 
 
 class Place(ArchiveStore, Protocol):
@@ -35,8 +35,8 @@ class Place(ArchiveStore, Protocol):
 
 
 @contextmanager
-def _told_as(what: str) -> Iterator[None]:
-    """Convert any exception: storages raise those of their client libraries, some with a whole answer in them."""
+def _place_errors(what: str) -> Iterator[None]:
+    """Turn any exception into a PlaceError of one line. Client libraries may include a whole HTTP response."""
     try:
         yield
     except PlaceError:
@@ -47,7 +47,7 @@ def _told_as(what: str) -> Iterator[None]:
 
 
 class Folder:
-    """A folder of this machine. A file is there whole, and on the disk, or not at all."""
+    """A local folder, in which files are written atomically and durably."""
 
     def __init__(self, path: Path, mode: int = 0o600) -> None:
         self._path = path
@@ -66,7 +66,7 @@ class Folder:
         return [path.name for path in self._list(folder) if path.is_dir()]
 
     def _list(self, folder: str) -> list[Path]:
-        with _told_as(f"{self._path / folder} cannot be read"):
+        with _place_errors(f"{self._path / folder} cannot be read"):
             try:
                 return sorted((self._path / folder).iterdir())
             except FileNotFoundError:
@@ -74,18 +74,18 @@ class Folder:
 
     def open(self, name: str) -> io.BufferedIOBase:
         """See Place."""
-        with _told_as(f"{self._path / name} cannot be read"):
+        with _place_errors(f"{self._path / name} cannot be read"):
             return (self._path / name).open("rb")
 
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         """See Place."""
         path = self._path / name
         made = path.with_name(f".{path.name}.{os.getpid()}.part")
-        with _told_as(f"{path} cannot be written"):
+        with _place_errors(f"{path} cannot be written"):
             if path.exists():
                 raise PlaceError(f"{path} already exists")
             path.parent.mkdir(parents=True, exist_ok=True)
-            self._tidy(path.parent)
+            self._remove_partial_files(path.parent)
             made.unlink(missing_ok=True)
             descriptor = files.create(made, self._mode)
             try:
@@ -102,8 +102,8 @@ class Folder:
                 raise
 
     @staticmethod
-    def _tidy(folder: Path) -> None:
-        """Remove what killed processes left of their files; not what may yet be written."""
+    def _remove_partial_files(folder: Path) -> None:
+        """Remove the partial files of killed processes, once the files are older than LEFT_SECONDS."""
         for left in folder.glob(".*.[0-9]*.part"):
             with suppress(OSError):
                 if time.time() - left.stat().st_mtime > LEFT_SECONDS:
@@ -111,12 +111,12 @@ class Folder:
 
     def delete(self, name: str) -> None:
         """See Place."""
-        with _told_as(f"{self._path / name} cannot be removed"):
+        with _place_errors(f"{self._path / name} cannot be removed"):
             (self._path / name).unlink(missing_ok=True)
 
 
 class StoragePlace:
-    """A Django storage, below ``prefix``. What a storage reports as done counts as kept."""
+    """A Django storage, below ``prefix``. A file counts as durable once the storage has saved it."""
 
     def __init__(self, storage: Storage, prefix: str, label: str) -> None:
         self._store = store_of(storage)
@@ -144,7 +144,7 @@ class StoragePlace:
 
     def _list(self, folder: str, names: Callable[[str], list[str]]) -> list[str]:
         path = self._name(folder)
-        with _told_as(f"{path} in {self._label} cannot be listed"):
+        with _place_errors(f"{path} in {self._label} cannot be listed"):
             try:
                 return sorted(names(path))
             except FileNotFoundError:
@@ -153,13 +153,13 @@ class StoragePlace:
     def open(self, name: str) -> io.BufferedIOBase:
         """See Place."""
         what = f"{self._name(name)} in {self._label} cannot be read"
-        with _told_as(what):
+        with _place_errors(what):
             return _Opened(self._store.open(self._name(name)), what)
 
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         """See Place."""
         path = self._name(name)
-        with _told_as(f"{path} in {self._label} cannot be written"):
+        with _place_errors(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
                 raise PlaceError(f"{path} already exists in {self._label}")
             saved = self._store.save(path, _CountingReader(source, on_progress))
@@ -177,12 +177,12 @@ class StoragePlace:
 
     def delete(self, name: str) -> None:
         """See Place."""
-        with _told_as(f"{self._name(name)} in {self._label} cannot be removed"):
+        with _place_errors(f"{self._name(name)} in {self._label} cannot be removed"):
             self._storage.delete(self._name(name))
 
 
 class _Opened(io.BufferedIOBase):
-    """An open file of a storage. Some storages only ask for the content, and so fail, when it is read."""
+    """An open file of a storage. Some storages download lazily, so a read can fail too."""
 
     def __init__(self, file: IO[bytes] | io.BufferedIOBase, what: str) -> None:
         self._file = file
@@ -192,7 +192,7 @@ class _Opened(io.BufferedIOBase):
         return True
 
     def read(self, size: int | None = -1, /) -> bytes:
-        with _told_as(self._what):
+        with _place_errors(self._what):
             return self._file.read(-1 if size is None else size)
 
     def close(self) -> None:
@@ -264,7 +264,7 @@ def check_kept(
     place: Place, name: str, sha256: str, size: int, on_progress: Callable[[int], object] = lambda _: None
 ) -> None:
     """Read a file back and compare it. Raises PlaceError if it differs."""
-    with _told_as(f"{name} cannot be read from {place}"), place.open(name) as file:
+    with _place_errors(f"{name} cannot be read from {place}"), place.open(name) as file:
         found = digest_of(file, on_progress)
     if found != (sha256, size):
         raise PlaceError(

@@ -1,4 +1,4 @@
-"""How far a backup or a restore is, for whoever looks on."""
+"""The progress display of backups, restores and copies."""
 
 from __future__ import annotations
 

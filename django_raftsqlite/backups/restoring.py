@@ -1,4 +1,4 @@
-"""A backup, or any SQLite file, in the place of the whole group's content."""
+"""Replaces a cluster's entire content with a backup or any other SQLite file."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ from .taking import scratch_folder
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 600.0
-"""Seconds that any one step of a restore may take: a part of it on its way, or its application."""
+"""The timeout for each step of a restore: sending one part of the file, or applying the whole file."""
 
 
 SPACE = 4
-"""How many times the file a member writes: the parts in its log and in its database, the whole, and its WAL."""
+"""The copies of the file that a member writes: parts in the log and the database, the assembled file, and the WAL."""
 
 
 class RestoreFailed(Exception):
-    """Nothing was restored, unless the text says otherwise."""
+    """A restore has failed. The database is unchanged, unless the message says otherwise."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,16 +54,16 @@ class Ready:
         return self.path.stat().st_size
 
     def restore(self, timeout: float = TIMEOUT_SECONDS) -> str:
-        """Replace the whole group's content, and return the new lineage (hexadecimal). Raises RestoreFailed."""
+        """Replace the cluster's content, and return the new lineage (hexadecimal). Raises RestoreFailed."""
         node = open_node(self.config)
         seen = 0
         try:
             _check_space(node.status(), self.size)
-            with self.progress.step("sending the database to the cluster", self.size) as told:
+            with self.progress.step("sending the database to the cluster", self.size) as advance:
 
                 def sent(size: int) -> None:
                     nonlocal seen
-                    told(max(size - seen, 0))
+                    advance(max(size - seen, 0))
                     seen = max(seen, size)
 
                 lineage = node.restore(self.path, timeout=timeout, on_progress=sent)
@@ -87,7 +87,7 @@ def _check_space(status: Mapping[str, Any], size: int) -> None:
 
 @contextmanager
 def restore_errors() -> Iterator[None]:
-    """Turn all that can go wrong with a backup, an archive or a disk into RestoreFailed."""
+    """Turn the errors of a backup, an archive or a disk into RestoreFailed."""
     try:
         yield
     except (UnfitFile, NoBackup, NoMoment, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
@@ -97,8 +97,8 @@ def restore_errors() -> Iterator[None]:
 def fetch_backup(place: Place, manifest: Manifest, progress: Progress, target: Path) -> None:
     """Write a backup's database to ``target``. Raises NoBackup, NoSpace, PlaceError and OSError."""
     need_space(target.parent, 2 * manifest.database_size)  # the check makes a second copy
-    with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as told:
-        fetch(place, manifest, target, told)
+    with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as advance:
+        fetch(place, manifest, target, advance)
 
 
 @contextmanager
@@ -121,13 +121,13 @@ def from_backup(config: NodeConfig, place: Place, manifest: Manifest, progress: 
 def from_moment(
     config: NodeConfig, kept: Kept, target: Target, progress: Progress = SILENT
 ) -> AbstractContextManager[tuple[Ready, Reached]]:
-    """Make the state of a moment. Raises RestoreFailed."""
+    """Rebuild the state of a past moment, and check it. Raises RestoreFailed."""
     return from_fetched(config, partial(replay, config, kept, target, progress=progress), progress)
 
 
 @contextmanager
 def from_file(config: NodeConfig, path: Path, progress: Progress = SILENT) -> Iterator[Ready]:
-    """Check a SQLite file, which stays as it is; programs may have it open. Raises RestoreFailed."""
+    """Check a copy of a SQLite file, which other programs may have open. Raises RestoreFailed."""
     if not path.is_file():
         raise RestoreFailed(f"there is no file {path}")
     if path.samefile(config.name) if config.name.exists() else False:

@@ -1,4 +1,4 @@
-"""Copies single rows from a past state of the database into the live one, with what was deleted along with them."""
+"""Copies single rows, and the rows that were deleted with them, from a past state into the live database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Taking a backup: a consistent copy of the live file, kept somewhere, read again, and only then declared one."""
+"""Takes a backup: copies the live file, stores and verifies the copy, and then writes its manifest."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ from .progress import SILENT, Progress
 logger = logging.getLogger("django_raftsqlite.backups")
 
 SCRATCH = "backup-"
-"""What the names of folders with unfinished copies begin with, in the node's folder; and how old they get:"""
+"""The prefix of temporary folders in the node's folder. Abandoned folders are removed after SCRATCH_SECONDS."""
 SCRATCH_SECONDS = 24 * 3600.0
 RESERVE_BYTES = MAX_FLOOR_BYTES + 2 * BYTES_AT_ONCE
 """The disk space that a backup leaves to the node, which refuses writes below its floor."""
 
 
 class BackupFailed(Exception):
-    """No backup was taken: whatever lies there has no manifest. The text says why."""
+    """No backup was taken, and any file that remains has no manifest. The message says why."""
 
 
 def take_backup(
@@ -80,7 +80,7 @@ def take_backup(
         )
 
     try:
-        manifest = _Taking(alias, config, place, name, compress, progress, schedule).take()
+        manifest = _BackupRun(alias, config, place, name, compress, progress, schedule).take()
     except BackupFailed as error:
         tell(None, error)
         raise
@@ -96,7 +96,7 @@ def take_backup(
 
 
 @dataclass(frozen=True, slots=True)
-class _Taking:
+class _BackupRun:
     """One backup, from the live file to its place."""
 
     alias: str
@@ -112,7 +112,7 @@ class _Taking:
         try:
             problem = self._claim(identity)
             if problem is not None:
-                self._be_up_to_date()
+                self._catch_up()
             elif self.config.archive is not None:
                 self._wait_for_archive()
             with scratch_folder(self.config) as folder:
@@ -120,9 +120,9 @@ class _Taking:
                 manifest = self._copy(copy, identity)
                 kept, manifest = self._compressed(copy, manifest) if self.compress else (copy, manifest)
                 if problem is not None:
-                    manifest = replace(manifest, database=None)  # it may never know of this one
-                self._keep(kept, manifest)
-            if isinstance(problem, LeaseTimeout):  # somebody's long transaction, which may have ended
+                    manifest = replace(manifest, database=None)  # the database may never record this backup
+                self._store(kept, manifest)
+            if isinstance(problem, LeaseTimeout):  # a long transaction held the lease, and may have ended
                 problem = self._claim(identity)
             if problem is not None:
                 self.progress.say(
@@ -148,8 +148,8 @@ class _Taking:
         """Replace the copy by a compressed file, unless the disk cannot hold both."""
         packed = copy.with_suffix(".gz")
         try:
-            with self._writing("compressing", manifest.database_size) as told:
-                _compress(copy, packed, told)
+            with self._writing("compressing", manifest.database_size) as advance:
+                _compress(copy, packed, advance)
         except NoSpace as error:
             if self.name is not None:  # the user's name for the file may promise gzip
                 raise
@@ -169,7 +169,7 @@ class _Taking:
             return error
         return None
 
-    def _be_up_to_date(self) -> None:
+    def _catch_up(self) -> None:
         node = open_node(self.config)
         try:
             node.read_barrier(timeout=self.config.timeout)
@@ -179,7 +179,7 @@ class _Taking:
             self.progress.say(f"this node may lack the newest writes: {error}")
 
     def _wait_for_archive(self) -> None:
-        """A new archive begins a moment after its leader has started, and continues no backup from before."""
+        """Wait until the leader has started the archive, because an archive cannot continue an earlier backup."""
         node, deadline = open_node(self.config), monotonic() + self.config.timeout
         while not ((archive := (status := node.status())["archive"]) and archive["name"]):
             if (left := deadline - monotonic()) <= 0:
@@ -193,12 +193,12 @@ class _Taking:
 
     def _copy(self, copy: Path, identity: str) -> Manifest:
         config = self.config
-        open_node(config).readers.permit()  # not before the file is as new as it ever was
+        open_node(config).readers.permit()  # waits until the file has regained its state before a restart
         generation = SuspectMarker(config.folder).permit()
         moment = datetime.now(UTC)
         keep_reserve(config, config.name.stat().st_size)
-        with self._writing("copying", config.name.stat().st_size) as told:
-            copied = copy_database(config.name, copy, config.mode, lambda: told(BYTES_AT_ONCE))
+        with self._writing("copying", config.name.stat().st_size) as advance:
+            copied = copy_database(config.name, copy, config.mode, lambda: advance(BYTES_AT_ONCE))
         if SuspectMarker(config.folder).permit() != generation:
             raise BackupFailed("this node's file was replaced while it was copied")
         state, archive, database = self._check(copy)
@@ -229,12 +229,12 @@ class _Taking:
         )
 
     def _check(self, copy: Path) -> tuple[State, Archive | None, bytes | None]:
-        """Read the copy's own description. Raises BackupFailed if the database is damaged."""
+        """Return the copy's state, archive and database id. Raises BackupFailed if the database is damaged."""
         self.progress.say("checking the copy")
         with forking.opening:
             connection = Connection(str(copy), flags=apsw.SQLITE_OPEN_READWRITE)
         try:
-            # One file, which any program can open where it cannot write.
+            # Without a WAL, the backup can be opened in a read-only directory.
             connection.pragma("journal_mode", "delete")
             register(connection, self.config.registrars)
             found = connection.execute("PRAGMA quick_check(10)").fetchall()
@@ -244,18 +244,18 @@ class _Taking:
         finally:
             connection.close()
 
-    def _keep(self, kept: Path, manifest: Manifest) -> None:
+    def _store(self, kept: Path, manifest: Manifest) -> None:
         place, progress = self.place, self.progress
-        with self._writing(f"writing {manifest.file} to {place}", manifest.size) as told, kept.open("rb") as file:
+        with self._writing(f"writing {manifest.file} to {place}", manifest.size) as advance, kept.open("rb") as file:
             try:
-                place.write(manifest.file, file, told)
+                place.write(manifest.file, file, advance)
             except PlaceError as error:
                 if isinstance(error.__cause__, NoSpace):  # a storage on the node's disk keeps the partial file
                     place.delete(manifest.file)
                 raise
         try:
-            with progress.step("verifying the stored backup", manifest.size) as told:
-                check_kept(place, manifest.file, manifest.sha256, manifest.size, told)
+            with progress.step("verifying the stored backup", manifest.size) as advance:
+                check_kept(place, manifest.file, manifest.sha256, manifest.size, advance)
             encoded = manifest.encode()
             place.write(manifest.file + SUFFIX, io.BytesIO(encoded), lambda _: None)
             with place.open(manifest.file + SUFFIX) as written:
@@ -268,11 +268,11 @@ class _Taking:
             raise
 
 
-def _compress(source: Path, target: Path, told: Callable[[int], object]) -> None:
+def _compress(source: Path, target: Path, advance: Callable[[int], object]) -> None:
     with source.open("rb") as file, target.open("wb") as raw, gzip.GzipFile("", "wb", 6, raw, mtime=0) as packed:
         for block in iter(lambda: file.read(BLOCK), b""):
             packed.write(block)
-            told(len(block))
+            advance(len(block))
 
 
 def keep_reserve(config: NodeConfig, size: int = 0) -> None:

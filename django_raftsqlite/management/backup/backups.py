@@ -1,4 +1,4 @@
-"""What the verbs ``backup``, ``backups``, ``restore`` and ``load`` share."""
+"""The arguments, messages and confirmations of the verbs that back up or replace a database."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def progress_for(context: Context) -> Progress:
 
 
 def owner_for(context: Context) -> Owner:
-    """Return what tells this database's backups from those of others."""
+    """Return the records that identify this database's backups."""
     try:
         return owner_of(context.config, context.alias)
     except apsw.Error as error:
@@ -113,13 +113,13 @@ def remove_old(context: Context, place: Place, keep: int, *, schedule: str | Non
     for name in removed:
         context.inform(f"removed {name}")
     left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
-    _tell_of_others(context, place, left, owner)
+    _report_foreign_backups(context, place, left, owner)
     archive = context.config.archive
     if archive is not None and str(archive.open()) == str(place) and (segments := prune_archive(left, place, owner)):
         context.inform(f"removed {segments} segments of the log from before the oldest backup")
 
 
-def _tell_of_others(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
+def _report_foreign_backups(context: Context, place: Place, left: Sequence[Manifest], owner: Owner) -> None:
     """Say which backups --keep leaves alone, if that may surprise."""
     unknown = [each for each in left if owner.whose(each) is OwnerDescription.UNKNOWN and each.alias == context.alias]
     if unknown:

@@ -22,7 +22,7 @@ from .sources import archive_beside, source
 MAX_AGE = timedelta(days=2)
 LOCK = "weekly drill"
 PAUSES = {"passed": timedelta(days=6, hours=12), "failed": timedelta(hours=12)}
-"""How long no drill is due after one with that outcome: until the seventh night, or the next one."""
+"""The pause after a drill, by its outcome: until the seventh night, or the next one."""
 FLOOR = 2**30
 """Bytes that a scheduled drill leaves free on the node's disk, or a tenth of a small disk."""
 _STAMP = "%Y%m%dT%H%M%SZ"
@@ -64,7 +64,7 @@ def run_due_drills(context: Context) -> None:
 
 @backup_errors()
 def _drill_if_due(context: Context) -> None:
-    """The machines take turns under a lock, and a mark in the storage tells the later ones that a drill has run."""
+    """Run the drill if it is due. The machines take turns under a lock, and a mark in the storage records a run."""
     owner, place = owner_for(context), source(context)[0]
     folder = f"drills/{owner.database}"
     if owner.empty or not _is_due(place, folder):

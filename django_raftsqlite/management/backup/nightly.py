@@ -56,7 +56,7 @@ def archived_aliases() -> list[str]:
 
 
 def take_due_backups(context: Context, at: time, keep: int) -> bool:
-    """Back up each group that has had no nightly backup since ``at``. Return False if a group has no tables yet.
+    """Back up each cluster without a nightly backup since ``at``. Return False if a cluster has no tables yet.
 
     A group's backup is never older than that of the group it follows, so it has the files that the other's rows name.
     Raises CommandError after all groups were attempted.
@@ -124,7 +124,7 @@ def has_content(context: Context, place: Place) -> bool:
 
 
 def _update_statistics(context: Context) -> None:
-    """The machine that took the backup does this, so it happens once a night. A failure waits for the next night."""
+    """Update the statistics, on the machine that took the backup. A failure is retried the next night."""
     try:
         if tables := analyze(context.alias):
             context.inform(f"updated the query planner's statistics of {', '.join(tables)}")

@@ -54,7 +54,7 @@ def restore(context: Context, target: Target | None) -> None:
         replace_contents(replacements)
     done = {each.cluster.alias for each in found}
     for step in steps:
-        done |= _mend_uploads(context, step, reached[step.states.cluster.alias])
+        done |= _restore_uploads(context, step, reached[step.states.cluster.alias])
     if any(step.states.owner.empty and step.states.cluster.config.archive is not None for step in steps):
         context.inform(
             "New writes can be restored only after this site's first backup. raft serve takes it within an hour, "
@@ -132,7 +132,7 @@ def _record(states: States, base: Manifest) -> None:
             cluster.inform(f"To restore from these backups again, add --from {base.origin[:ID_LENGTH]}.")
 
 
-def _mend_uploads(context: Context, step: Step, state: State) -> set[str]:
+def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
     """Let the restored rows find their files, and return the aliases of the files that need nothing more."""
     done = set()
     for storage in uploads.storages_of(step.states.cluster.alias):

@@ -44,7 +44,7 @@ class State:
 
 @dataclass(frozen=True)
 class States:
-    """What a ``cluster`` can be restored from. ``name`` is the backup that the arguments name in the ``place``."""
+    """The backups and the archive of a ``cluster`` in a ``place``. ``name`` is the backup that the user named."""
 
     cluster: Context
     place: Place
@@ -127,7 +127,7 @@ class States:
             raise CommandError(f"{target} is in the future")
         newest = self.newest()
         if target is None:
-            self._tell_of_newer(newest)
+            self._report_newer_backups(newest)
         if target is None or (target == NEWEST and newest.archive is None):
             return lambda path: self._fetch_backup(newest, path)
         if listed := [each for each in self.backups if each.moment == target.time]:
@@ -144,7 +144,7 @@ class States:
         return lambda path: self._replay(kept, target, path, current=current)
 
     def tell_of_later(self, state: State) -> None:
-        """Say what the archive holds beyond a state. Raises PlaceError."""
+        """Report the archived entries that come after a state. Raises PlaceError."""
         kept = self._kept()
         if kept is None or state.base.archive is None:
             return
@@ -238,7 +238,7 @@ class States:
     def _warn(self, problem: str) -> None:
         self.cluster.command.stderr.write(f"Warning: {problem}. The file is written anyway: check its content.")
 
-    def _tell_of_newer(self, chosen: Manifest) -> None:
+    def _report_newer_backups(self, chosen: Manifest) -> None:
         for each in self.manifests if self.name is None else ():
             if each.moment > chosen.moment:
                 self.cluster.inform(

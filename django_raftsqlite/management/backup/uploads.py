@@ -1,4 +1,4 @@
-"""What the backup commands do about uploaded files."""
+"""The handling of uploaded files in backups and restores."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def create_tables(alias: str) -> bool:
 
 
 def restore_names(context: Context, storage: GroupStorage, moment: datetime) -> None:
-    """Give the names back to their files of ``moment``, and say what was done. Raises CommandError."""
+    """Point each name at the file that it had at ``moment``, and report the changes. Raises CommandError."""
     files = storage.database
     try:
         outcome = History(storage.store, moment.timestamp()).restore(names_in_rows(files, site_of(files)))
