@@ -277,7 +277,10 @@ def _compress(source: Path, target: Path, advance: Callable[[int], object]) -> N
 
 def keep_reserve(config: NodeConfig, size: int = 0) -> None:
     """Raise NoSpace unless the node's disk can take ``size`` more bytes and keep :data:`RESERVE_BYTES` free."""
-    need_space(config.folder, size + RESERVE_BYTES - SPARE_BYTES)
+    try:
+        need_space(config.folder, size + RESERVE_BYTES - SPARE_BYTES)
+    except NoSpace as error:
+        raise NoSpace(f"the node's disk has no room for another copy of the database: at least {error}") from error
 
 
 @contextmanager
