@@ -328,6 +328,10 @@ def outcome_of(
                 "problem": verified.get("problem") if verified else None,
             }
         )
+    first = min(filter(None, (each["index"] for each in found)), default=None)
+    for each in found:
+        if each["index"] not in (None, first):  # the log holds the request twice, and this member missed the first
+            each["answer"], each["digest"] = "missed it", None
     digests = Counter(each["digest"] for each in found if each["digest"] is not None)
     if len(digests) > 1:
         (most, count), *_ = digests.most_common(1)

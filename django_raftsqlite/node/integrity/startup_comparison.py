@@ -55,14 +55,17 @@ class StartupComparison:
         if not self._warned:
             self._warned = True
             logger.warning("node %s: %s; the members compare their contents", self._address, touched)
-        if mine is None:
+        results = {peer: result for peer, report in heard.items() if (result := report.get("verified")) is not None}
+        # If the log holds the request twice, the members may have hashed different states.
+        if mine is None or any(
+            each["id"] == mine["id"] and each["index"] != mine["index"] for each in results.values()
+        ):
             if view.leader is not None and monotonic() >= self._next:
                 self._next = monotonic() + ORDER_INTERVAL_SECONDS
                 self._host.order_verification()
             return
         if mine["digest"] is None:
             return
-        results = {peer: result for peer, report in heard.items() if (result := report.get("verified")) is not None}
         digests = {
             peer: bytes(each["digest"])
             for peer, each in results.items()

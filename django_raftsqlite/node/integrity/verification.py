@@ -105,10 +105,11 @@ class Verification:
             for peer, report in heard.items()
             if (result := report.get("verified")) is not None and report.get("suspect") is None
         }
+        # The log may hold a request twice, and a member that got a copy in between has hashed at the second entry.
         votes = {
             member: bytes(report["digest"])
             for member, report in results.items()
-            if report["id"] == mine["id"] and report["digest"] is not None
+            if (report["id"], report["index"]) == (mine["id"], mine["index"]) and report["digest"] is not None
         }
         right = majority(votes, view.members.voters)
         wrong = frozenset(member for member, digest in votes.items() if digest != right)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from django_raftsqlite.management.text import outcome_of
 from django_raftsqlite.node.integrity.startup_comparison import (
     ORDER_INTERVAL_SECONDS,
     RESULT_TIMEOUT_SECONDS,
     StartupComparison,
 )
+from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -49,10 +52,10 @@ class Node:
     def compared(self) -> None:
         self.touched = None
 
-    def tick(self, *, also_touched: str = "", **found: str) -> None:
+    def tick(self, *, also_touched: str = "", index: int = 7, **found: str) -> None:
         told: dict[str, Any] = {
             peer: {
-                "verified": {"id": b"1", "digest": digest.encode()},
+                "verified": {"id": b"1", "index": index, "digest": digest.encode()},
                 "touched": "so" if peer in also_touched else None,
             }
             for peer, digest in found.items()
@@ -120,3 +123,21 @@ def test_one_members_word_does_not_count_before_the_others_have_had_time_to_answ
     node.now += RESULT_TIMEOUT_SECONDS
     node.tick(a="right", b="damaged", c="right" if answers else "")
     assert (node.touched is None, bool(node.accused)) == (answers, not answers)
+
+
+def test_results_of_one_request_at_different_log_indexes_are_not_compared() -> None:
+    node = Node("abc")
+    node.tick(index=5, a="later", b="earlier", c="earlier")
+    assert (node.accused, node.ordered) == ([], 1) and node.touched
+
+
+def test_neither_the_leader_nor_raft_verify_compares_results_at_different_log_indexes() -> None:
+    node = Node("abc")
+    results = {name: {"id": "1", "index": 5, "digest": b"earlier", "problem": None} for name in "abc"}
+    results["a"] |= {"index": 7, "digest": b"later"}
+    verification = Verification("a", node, None, None, name="db")
+    verification.latest = results["a"]
+    verification.tick(replace(node.view, role="leader"), {name: {"verified": results[name]} for name in "bc"})
+    assert node.accused == []
+    members = [{"address": name, "reachable": True, "verified": each} for name, each in results.items()]
+    assert outcome_of("1", members).status == 2
