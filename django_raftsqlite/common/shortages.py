@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
 from math import inf
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import apsw
 
@@ -22,6 +22,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 PAUSE_SECONDS = 0.2
 LOG_INTERVAL_SECONDS = 10.0
+START_SECONDS = 20.0
 THREAD_BYTES = 32 * 1024 * 1024
 _ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
 _TEXTS = ("can't start new thread", "can't allocate")
@@ -64,8 +65,18 @@ def require_memory_for_thread() -> None:
 
 
 def start_thread(thread: threading.Thread) -> None:
-    """Start a thread. Raises RuntimeError during a shortage."""
+    """Start a thread. Raises RuntimeError during a shortage, also if the thread dies before its first call."""
     require_memory_for_thread()
+    started: Any = getattr(thread, "_started", None)  # the event for which start() waits; gevent replaces it
+    if type(started).__module__ == "threading":
+        wait = started.wait
+
+        def wait_briefly() -> None:
+            del started.wait
+            if not any(wait(START_SECONDS / 100) for _ in range(100)):  # in steps, since the process may be frozen
+                raise RuntimeError("can't start new thread: it has ended at once")
+
+        started.wait = wait_briefly
     thread.start()
 
 

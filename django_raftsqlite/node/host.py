@@ -383,7 +383,7 @@ class HostedNode(Calls):
         self._agreement.tick()
         self._clock_file.close()
         self._events.close(OBSERVER_TIMEOUT_SECONDS)
-        if (self.failed is None or self.view.log_full) and self.suspect is None:
+        if (self.failed is None or (self.reopens and not self._applier.guard.halted)) and self.suspect is None:
             self._note.keep(self._applier.file_identity)
         self._lock.release()
         self._closed = True

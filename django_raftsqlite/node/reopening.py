@@ -56,7 +56,7 @@ class Reopener:
         due = monotonic() + self._pause
         while not self._closed():
             if monotonic() >= due and has_space_to_continue(self._config.folder):
-                logger.warning("node %s is reopened, to try its Raft log again", self._config.address)
+                logger.warning("node %s is reopened after its failure", self._config.address)
                 self._reopened = monotonic()
                 self._reopen()
                 return

@@ -16,6 +16,7 @@ from dataclasses import replace
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.common import shortages
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, OperationalError, Unavailable
 from django_raftsqlite.gateway import locks
 from django_raftsqlite.node.api import NodeConfig
@@ -172,7 +173,7 @@ def test_a_node_whose_loop_or_apply_thread_lacked_memory_is_reopened(trio, place
     with fails_once(owner, name, MemoryError()):
         write(trio.nodes[trio.leader()], "DELETE FROM t")
     eventually(lambda: trio.host(number) is not host, "the node is reopened")
-    assert "MemoryError" in host.failed
+    assert "MemoryError" in host.failed and trio.host(number)._note.touched is None
     writes_again(trio, number)
 
 
@@ -224,10 +225,10 @@ def test_a_lock_is_renewed_again_after_a_shortage(trio):
 def test_concurrent_transactions_are_watched_again_after_a_shortage(trio, monkeypatch):
     watcher, called = trio.nodes[0].watcher, threading.Event()
     monkeypatch.setattr(trio.host(0), "next_to_step_aside", lambda *_, **__: "one")
-    with without_threads(), pytest.raises(RuntimeError):
-        watcher.watch("one", called.set)
+    with without_threads():
+        watcher.watch("one", called.set, at_once=True)
     with fails_once(threading.Thread, "start", NO_THREAD, thread="raftsqlite-turns"):
-        watcher.watch("one", called.set)
+        watcher.watch("one", called.set, at_once=True)
     eventually(called.is_set, "the transaction steps aside")
     watcher.forget("one")
 
@@ -251,3 +252,12 @@ def test_an_event_without_a_thread_is_delivered_with_the_next_one():
     events.emit(2)
     events.close(20.0)
     assert seen == [1, 2]
+
+
+def test_the_start_of_a_thread_that_dies_before_its_first_call_fails_instead_of_hanging(monkeypatch):
+    monkeypatch.setattr(shortages, "START_SECONDS", 0.1)
+    thread = threading.Thread(daemon=True)
+    thread._bootstrap = lambda: None
+    with pytest.raises(RuntimeError, match="ended at once"):
+        shortages.start_thread(thread)
+    threading._limbo.pop(thread, None)

@@ -105,7 +105,7 @@ class SnapshotWatch:
                 self._also()
                 self.check()
             except Exception:
-                logger.exception("old readers of %s cannot be identified", self._path)
+                logger.exception("the periodic check of %s and its old readers failed", self._path)
 
 
 def shown(sql: str) -> str:
