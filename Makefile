@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -136,6 +136,12 @@ simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0
 	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
+oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, compared with PostgreSQL: SEEDS=2000 START=0, or SEED=17.
+	$(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0))
+
+oscar: $(INSTALLED)  ## django-oscar's checkout with ATOMIC_REQUESTS on three nodes: one order for each of PURCHASES=200 payments.
+	$(BIN)/python -m tests.django_suite.oscar --purchases $(or $(PURCHASES),200)
+
 soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (RAFTSQLITE_SOAK_SEEDS each), then the other tests with new seeds, and under faults for longer (RAFTSQLITE_SOAK_SECONDS each), and RAFTSQLITE_SOAK_LOGINS log-ins through three nodes.
 	$(BIN)/python -m tests.simulation --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	$(BIN)/python -m tests.simulation.priorities --seeds $${RAFTSQLITE_SOAK_SEEDS:-200} --start $${RAFTSQLITE_SOAK_START:-100000}
@@ -146,9 +152,9 @@ soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (
 DJANGO ?= 6.1
 SUITE = $(BIN)/python -m tests.django_suite --django $(DJANGO) $(if $(SUITE_PYTHON),--python $(SUITE_PYTHON))
 
-django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LABELS="queries" NODES=3 ATTACHED=1 PARALLEL=2 RATIO=1
+django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LABELS="queries" NODES=3 ATTACHED=1 PARALLEL=2 RATIO=1 ISOLATION="read committed"
 	$(SUITE) $(if $(LABELS),--labels "$(LABELS)") --nodes $(or $(NODES),1) --parallel $(or $(PARALLEL),1) \
-	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio)
+	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio) $(if $(ISOLATION),--isolation-level "$(ISOLATION)")
 
 django-baseline: $(INSTALLED)  ## Run them on django.db.backends.sqlite3 and keep the result, which django-suite compares with.
 	$(SUITE) --baseline --refresh --parallel $(or $(PARALLEL),1)

@@ -1,0 +1,193 @@
+"""A client of either database: a thread that runs a program, one SQL statement for each message on its pipe."""
+
+from __future__ import annotations
+
+import re
+import threading
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import partial
+from multiprocessing.connection import Connection
+from typing import Any
+
+import django
+from django.conf import settings
+from django.core.exceptions import ObjectDoesNotExist
+from django.db import Error, IntegrityError, connection, transaction
+
+from django_raftsqlite import LeaseTimeout, TransactionConflict
+
+DEADLOCK = "deadlock"
+LOCKED = "lock not available"
+
+
+class Imitation(Enum):
+    """A documented difference that PostgreSQL's clients can imitate. The value is quoted from the manual."""
+
+    RUNS_ANEW = "The whole statement runs again."
+    DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
+    SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
+
+
+@dataclass(frozen=True)
+class Report:
+    """The answers that a client has got since its last pause, and the verb of its next statement, if it has one."""
+
+    answers: list[str]
+    verb: str
+    in_transaction: bool
+    sql: str = field(compare=False)
+
+
+class RolledBack(Exception):
+    """The application's reason to leave an ``atomic()`` block."""
+
+
+def serve(database: dict[str, Any], pipes: dict[str, Connection]) -> None:
+    """Run a process with one named client for each pipe, until the pipes are closed."""
+    settings.configure(
+        SECRET_KEY="oracle",
+        DATABASES={"default": database},
+        INSTALLED_APPS=["tests.oracle"],
+        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
+    )
+    django.setup()
+    threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+class Client:
+    """The owner of one connection. Its methods run in one thread."""
+
+    def __init__(self, pipe: Connection) -> None:
+        self._pipe = pipe
+        self._answers: list[str] = []
+        self._imitations: tuple[Imitation, ...] = ()
+
+    def serve(self) -> None:
+        """Answer requests, each of which names a method, or a function of :mod:`.models`."""
+        from . import models
+
+        try:
+            while True:
+                name, *arguments = self._pipe.recv()
+                self._pipe.send((getattr(self, name, None) or getattr(models, name))(*arguments))
+        except Exception:
+            traceback.print_exc()
+            self._pipe.close()
+
+    def query(self, sql: str) -> Any:
+        with connection.cursor() as cursor:
+            cursor.execute(sql)
+            return cursor.fetchone()[0]
+
+    def run(self, seed: int, number: int, imitations: tuple[Imitation, ...]) -> Report:
+        """Run a program, and return the last report."""
+        from .operations import program
+
+        self._imitations = imitations
+        connection.commit = partial(self._commit, connection.commit)
+        with connection.execute_wrapper(self._execute):
+            for part in program(seed, number):
+                self._try(part)
+        del connection.commit
+        return self._report("")
+
+    def _try(self, part: Any) -> None:
+        try:
+            if isinstance(part, partial):
+                self._call(part)
+            else:
+                self._atomic(part)
+        except RolledBack:
+            pass
+        except Error as error:
+            nested = connection.in_atomic_block
+            if nested and (
+                isinstance(error, TransactionConflict)
+                or (_kind(error) == DEADLOCK and Imitation.DEADLOCK_ENDS_ALL in self._imitations)
+            ):
+                raise
+            self._answers.append(_kind(error))
+
+    def _atomic(self, block: Any) -> None:
+        with transaction.atomic():
+            for part in block.body:
+                (self._call if isinstance(part, partial) else self._try)(part)
+            if block.rolls_back:
+                self._pause("ROLLBACK TO" if connection.savepoint_ids else "ROLLBACK")
+                raise RolledBack
+
+    def _call(self, call: partial[Any]) -> None:
+        try:
+            answer = call()
+        except ObjectDoesNotExist:
+            answer = "does not exist"
+        self._answers.append(f"{call.func.__name__}: {answer}")
+
+    def _commit(self, commit: Callable[[], None]) -> None:
+        self._pause("COMMIT")
+        commit()
+
+    def _execute(self, execute: Callable[..., Any], sql: str, parameters: Any, *more: Any) -> Any:
+        if sql.startswith("RELEASE") and connection.vendor == "postgresql":
+            # After a RELEASE, a session that already waits would not notice that an outer ROLLBACK TO frees its row.
+            return None
+        if not sql.startswith(("SELECT", "INSERT", "UPDATE", "DELETE")):
+            return execute(sql, parameters, *more)
+        self._pause(sql % tuple(map(repr, parameters)))
+        if Imitation.SUBQUERY_LOCKS_NOTHING in self._imitations and not sql.startswith("SELECT"):
+            sql = re.sub(r" FOR (NO KEY )?UPDATE[A-Z ]*", "", sql)
+        run = partial(execute, sql, parameters, *more)
+        return self._without_a_wait(run) if Imitation.RUNS_ANEW in self._imitations else run()
+
+    def _without_a_wait(self, run: Callable[[], Any]) -> Any:
+        """Undo and repeat a statement on PostgreSQL until it has run without waiting."""
+        send, alone = connection.wrap_database_errors(connection.connection.execute), connection.get_autocommit()
+        while True:
+            send("BEGIN" if alone else "SAVEPOINT attempt")
+            try:
+                result = run()
+                if self._pipe.poll():
+                    raise RolledBack
+                if alone:
+                    send("COMMIT")
+                return result
+            except (RolledBack, Error) as error:
+                send("ROLLBACK" if alone else "ROLLBACK TO attempt")
+                if not (isinstance(error, RolledBack | IntegrityError) and self._has_waited()):
+                    raise
+
+    def _has_waited(self) -> bool:
+        """Take the messages that arrived during a statement. Each says that the statement was seen waiting."""
+        waited = self._pipe.poll()
+        while self._pipe.poll():
+            self._pipe.recv()
+        return waited
+
+    def _pause(self, sql: str) -> None:
+        self._pipe.send(self._report(sql))
+        self._pipe.recv()
+
+    def _report(self, sql: str) -> Report:
+        self._has_waited()
+        answers, self._answers = self._answers, []
+        return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
+
+
+def _kind(error: Error) -> str:
+    """Name an error in the same way for both databases."""
+    state = getattr(error.__cause__, "sqlstate", None)
+    if state == "57014" or (isinstance(error, TransactionConflict) and "deadlock detected" in str(error)):
+        return DEADLOCK
+    if state == "55P03" or isinstance(error, LeaseTimeout):
+        return LOCKED
+    if isinstance(error, IntegrityError):
+        text = str(error).lower().replace("-", " ")
+        return f"IntegrityError: {next(kind for kind in ('unique', 'foreign key', 'not null', text) if kind in text)}"
+    return f"{type(error).__name__}: {error}"

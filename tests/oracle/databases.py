@@ -1,0 +1,183 @@
+"""The two databases with their clients. Each can tell when all running statements have ended or wait for a lock."""
+
+from __future__ import annotations
+
+import multiprocessing
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+from multiprocessing.connection import Connection, wait
+from pathlib import Path
+from typing import Any
+
+import apsw
+import networkx
+import psutil
+import psycopg
+
+from django_raftsqlite.sqlite.replay import row_locks
+from tests.support.deadlines import scaled
+from tests.support.ports import free_ports
+from tests.support.postgresql import running_postgresql
+
+from .client import Report, serve
+
+CLIENTS = "ABCDE"
+POLL_SECONDS = 0.01
+
+
+class Database(ABC):
+    """A database with the shop's tables, and a client for each letter of CLIENTS. ``stack`` closes all of it."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+        self._pipes: dict[str, Connection] = {}
+        self.reports: dict[str, Report] = {}
+
+    def _start_process(self, database: dict[str, Any], clients: str) -> None:
+        context, theirs = multiprocessing.get_context("spawn"), {}
+        for name in clients:
+            ours, theirs[name] = context.Pipe()
+            self._pipes[name] = self._stack.enter_context(ours)
+        process = context.Process(target=serve, args=(database, theirs))
+        process.start()
+        self._stack.callback(process.join)
+        self._stack.callback(process.kill)
+        for pipe in theirs.values():
+            pipe.close()
+
+    def ask(self, clients: Sequence[str], *request: Any) -> list[Any]:
+        """Send a request to some clients, and return their answers."""
+        for name in clients:
+            self._pipes[name].send(request)
+        for name in clients:
+            assert self._pipes[name].poll(scaled(60)), f"{name} does not answer {request}"
+        return [self._pipes[name].recv() for name in clients]
+
+    def step(self, client: str, waiting: Sequence[str], victims: Collection[str]) -> dict[str, Report]:
+        """Run a client's next statement, and return the reports of all clients whose statements ended."""
+        self._pipes[client].send(None)
+        return self._settle([client, *waiting])
+
+    def _settle(self, clients: Sequence[str]) -> dict[str, Report]:
+        """Wait until each client has reported, or waits for a lock."""
+        running, deadline = set(clients), time.monotonic() + scaled(15)
+        while running:
+            ready = wait([self._pipes[name] for name in running], POLL_SECONDS)
+            for name in [name for name in running if self._pipes[name] in ready]:
+                self.reports[name] = self._pipes[name].recv()
+                running.remove(name)
+            if not ready and self._all_wait(running):
+                break
+            assert time.monotonic() < deadline, f"the statements of {running} neither end nor wait: {self}"
+        return {name: self.reports[name] for name in sorted(set(clients) - running)}
+
+    @abstractmethod
+    def _all_wait(self, clients: set[str]) -> bool:
+        """Return whether none of the clients can go on until another client does."""
+
+
+class Cluster(Database):
+    """Three nodes. A and B are threads of one host process, C and D host the others, and E is attached to D."""
+
+    def __init__(self, stack: ExitStack, folder: Path, **options: Any) -> None:
+        super().__init__(stack)
+        peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+        options = {"peers": peers, "secret": "s" * 32, "timeout": scaled(20), "election_timeout": 3, **options}
+        nodes = [
+            {"ENGINE": "django_raftsqlite", "NAME": folder / f"{n}.sqlite3", "OPTIONS": {"node": peer, **options}}
+            for n, peer in enumerate(peers)
+        ]
+        for node, clients in zip(nodes, ("AB", "C", "D"), strict=True):
+            self._start_process(node, clients)
+        self.ask("ACD", "query", "SELECT 1")
+        self._start_process(nodes[-1], "E")
+        self.ask("E", "create_tables")
+        self._files = [
+            stack.enter_context(closing(apsw.Connection(str(node["NAME"]), apsw.SQLITE_OPEN_READONLY)))
+            for node in nodes
+        ]
+        for file in self._files:
+            file.set_busy_timeout(5000)
+
+    def __str__(self) -> str:
+        return "\n".join(f"{file.filename} has {row_locks.read_holders(file)}" for file in self._files)
+
+    def _all_wait(self, clients: set[str]) -> bool:
+        holders, *others = map(row_locks.read_holders, self._files)
+        waits = {
+            holder.thread: [holders[other].thread for other in row_locks.waits_for(holders, name)]
+            for name, holder in holders.items()
+        }
+        # A node may lag, and the release after a ROLLBACK may still be on its way.
+        active = clients | {name for name, report in self.reports.items() if report.in_transaction}
+        current = all(each == holders for each in others) and len(waits) == len(holders) and waits.keys() <= active
+        return current and all(map(waits.get, clients)) and not _deadlocked(waits)
+
+
+class Postgresql(Database):
+    """One server, on which the caller decides what PostgreSQL leaves to chance.
+
+    The sessions that one COMMIT wakes would race. So they are suspended during a step, and resumed one at a time, in
+    the order of ``waiting``. Any member of a deadlock can be its victim, so one is cancelled, preferably
+    one of ``victims``.
+    """
+
+    _OPTIONS = (
+        "-c deadlock_timeout=1h -c synchronous_commit=off -c enable_seqscan=off -c enable_bitmapscan=off -c jit=off"
+    )
+
+    def __init__(self, stack: ExitStack) -> None:
+        super().__init__(stack)
+        database = stack.enter_context(running_postgresql()).new_database()
+        login = {key: database[key.upper()] for key in ("host", "port", "user", "password")}
+        self._observer = stack.enter_context(psycopg.connect(dbname=database["NAME"], autocommit=True, **login))
+        self._start_process({**database, "OPTIONS": {"options": self._OPTIONS}}, CLIENTS)
+        pids = self.ask(CLIENTS, "query", "SELECT pg_backend_pid()")
+        self._sessions = dict(zip(CLIENTS, map(psutil.Process, pids), strict=True))
+        self.ask("A", "create_tables")
+
+    def step(self, client: str, waiting: Sequence[str], victims: Collection[str]) -> dict[str, Report]:
+        reports: dict[str, Report] = {}
+        try:
+            for name in waiting:
+                self._sessions[name].suspend()
+            self._pipes[client].send(None)
+            running: str | None = client
+            while running:
+                self._sessions[running].resume()
+                reports |= self._settle([running])
+                if running not in reports:
+                    self._sessions[running].suspend()
+                    self._pipes[running].send("waited")
+                left = [name for name in (*waiting, client) if name not in reports]
+                waits = self._waits() if left else {}
+                running = next((name for name in left if not waits[name]), None)
+                if running is None and (circle := _deadlocked(waits)):
+                    running = max(circle, key=lambda name: (name in victims, left.index(name)))
+                    self._cancel(running)
+        finally:
+            for name in (*waiting, client):
+                self._sessions[name].resume()
+        return dict(sorted(reports.items()))
+
+    def _cancel(self, client: str) -> None:
+        self._observer.execute("SELECT pg_cancel_backend(%s)", [self._sessions[client].pid])
+        self._sessions[client].resume()
+        assert self._pipes[client].poll(scaled(15)), f"{client} was not cancelled"
+
+    def _waits(self) -> dict[str, list[str]]:
+        names = {session.pid: name for name, session in self._sessions.items()}
+        rows = self._observer.execute("SELECT pid, pg_blocking_pids(pid) FROM unnest(%s::int[]) pid", [list(names)])
+        return {names[pid]: [names[each] for each in others if each in names] for pid, others in rows}
+
+    def _all_wait(self, clients: set[str]) -> bool:
+        # A session that is not asleep yet may hold an internal lock, and must not be suspended.
+        waits = self._waits()
+        return all(waits[name] and self._sessions[name].status() == psutil.STATUS_SLEEPING for name in clients)
+
+
+def _deadlocked(waits: Mapping[str, Collection[str]]) -> set[str]:
+    """Return the clients that wait in a circle."""
+    return {name for circle in networkx.simple_cycles(networkx.DiGraph(waits)) for name in circle}

@@ -1,0 +1,98 @@
+"""The shop's tables and their first rows.
+
+Automatic ids have other gaps on each database, so answers name a row by its ``label``, which its creator chooses.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.db import connection, models, transaction
+from django.db.models.functions import Lower
+
+
+class Labelled(models.Model):
+    label = models.IntegerField()
+    amount = models.IntegerField(default=0)
+
+    class Meta:
+        abstract = True
+        ordering = ["label"]
+
+
+class Tag(Labelled):
+    pass
+
+
+class Product(Labelled):
+    tags = models.ManyToManyField(Tag)
+
+
+class Order(Labelled):
+    price = models.GeneratedField(
+        expression=models.F("amount") * 5, output_field=models.IntegerField(), db_persist=True
+    )
+    product = models.ForeignKey(Product, models.CASCADE)
+
+
+class Voucher(Labelled):
+    id = models.UUIDField(primary_key=True)
+    product = models.ForeignKey(Product, models.SET_NULL, null=True)
+
+
+class Customer(Labelled):
+    name = models.CharField(max_length=10, unique=True, null=True)
+    email = models.CharField(max_length=10, null=True)
+    row = models.IntegerField(null=True)
+    seat = models.IntegerField(null=True)
+    card = models.IntegerField(null=True)
+    active = models.BooleanField(default=True)
+
+    class Meta(Labelled.Meta):
+        unique_together = [("row", "seat")]
+        constraints = [
+            models.UniqueConstraint(Lower("email"), name="one_email"),
+            models.UniqueConstraint(fields=["card"], condition=models.Q(active=True), name="one_active_card"),
+        ]
+
+
+COMPARED = {
+    Product.tags.through: ("product__label", "tag__label"),
+    Order: ("label", "amount", "price", "product__label"),
+    Voucher: ("label", "amount", "id", "product__label"),
+    Customer: ("label", "amount", "name", "email", "row", "seat", "card", "active"),
+    Product: ("label", "amount"),
+    Tag: ("label", "amount"),
+}
+
+
+def create_tables() -> None:
+    """Create the tables, and use up the automatic ids that the first rows have."""
+    with connection.schema_editor() as editor:
+        for model in (Tag, Product, Order, Voucher, Customer):
+            editor.create_model(model)
+    for model, more in ((Tag, {}), (Product, {}), (Customer, {}), (Order, {"product_id": 1})):
+        model.objects.bulk_create(model(label=0, **more) for _ in range(9))
+
+
+@transaction.atomic
+def reset() -> None:
+    """Replace all rows with those that each schedule begins with."""
+    with connection.cursor() as cursor:
+        for model in COMPARED:
+            cursor.execute(f"DELETE FROM {model._meta.db_table}")
+    Tag.objects.bulk_create(Tag(pk=n, label=n) for n in (1, 2))
+    first, *_ = Product.objects.bulk_create(Product(pk=n, label=n, amount=n) for n in (1, 2, 3))
+    first.tags.add(1)
+    Order.objects.bulk_create(Order(pk=n, label=n, product_id=max(1, n - 1)) for n in (1, 2, 3))
+    Voucher.objects.create(pk=UUID(int=1), label=1, product_id=2)
+    Customer.objects.create(pk=1, label=1, name="ann", email="Ann", row=1, seat=1, card=1)
+    Customer.objects.create(pk=2, label=2, card=1, active=False)
+
+
+def all_rows() -> dict[str, list[Any]]:
+    """Return the rows of each table."""
+    return {
+        model.__name__: sorted(model.objects.values_list(*fields), key=repr) for model, fields in COMPARED.items()
+    }

@@ -1,0 +1,328 @@
+"""What applications do through the ORM, and random programs that consist of it.
+
+The name of an operation's parameter says from which of the ``CHOICES`` its argument is drawn. ``label`` is new in
+each call. A range of primary keys in a filter makes both databases visit the rows in the same order.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from random import Random
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Exists, F, OuterRef, Subquery, Sum
+
+from .models import Customer, Order, Product, Tag, Voucher
+
+CHOICES: dict[str, list[Any]] = {
+    "product": [1, 1, 2, 2, 3],
+    "other": [1, 2, 3],
+    "order": [1, 2, 3],
+    "customer": [1, 2],
+    "tag": [1, 2],
+    "key": [UUID(int=1), UUID(int=2)],
+    "amount": [0, 1, 2, 3],
+    "limit": [1, 1, 2],
+    "name": ["ann", "bob", "bob", "cy"],
+    "email": ["ANN", "bob", "Bob", None],
+    "seat": [1, 2, 2, None],
+    "card": [1, 2],
+    "active": [True, True, False],
+    "locking": [{}, {}, {}, {"nowait": True}, {"skip_locked": True}, {"no_key": True}],
+    "of": [(), ("self",), ("product",)],
+}
+TOPICS: dict[str, list[Callable[..., Any]]] = defaultdict(list)
+"""The operations, grouped so that those of a topic often meet at a row."""
+
+
+class Atomic(NamedTuple):
+    """An ``atomic()`` block. The code around the block catches its database errors."""
+
+    body: list[Atomic | partial[Any]]
+    rolls_back: bool
+
+
+def program(seed: int, client: int) -> list[Atomic | partial[Any]]:
+    """Return one client's transactions and calls in autocommit mode. All clients of a seed share their topics."""
+    shared, random, labels = (
+        Random(f"topics {seed}"),
+        Random(f"program {seed} {client}"),
+        count(100 * client + 100, 2),
+    )
+    topics = shared.sample(sorted(TOPICS), shared.choice([1, 1, 1, 2]))
+
+    def call() -> partial[Any]:
+        function = random.choice(TOPICS[random.choice(topics)])
+        names = inspect.signature(function).parameters
+        return partial(function, **{n: next(labels) if n == "label" else random.choice(CHOICES[n]) for n in names})
+
+    def block(longest: int, rollbacks: float) -> Atomic:
+        body = [block(2, 0.4) if random.random() < 0.2 else call() for _ in range(random.randint(1, longest))]
+        return Atomic(body, random.random() < rollbacks)
+
+    parts = [block(4, 0.15), *(call() for _ in range(random.choice([0, 0, 1, 2])))]
+    random.shuffle(parts)
+    return parts
+
+
+def operation(*topics: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    def register(function: Callable[..., Any]) -> Callable[..., Any]:
+        for topic in topics:
+            TOPICS[topic].append(function)
+        return function
+
+    return register
+
+
+def _seen(rows: Any) -> list[tuple[int, int]]:
+    return [(row.label, row.amount) for row in rows]
+
+
+@operation("rows", "sets", "locks")
+def list_products():
+    return _seen(Product.objects.all())
+
+
+@operation("rows", "references")
+def get_and_save(product, amount):
+    found = Product.objects.get(pk=product)
+    found.amount += amount
+    found.save()
+    return found.amount
+
+
+@operation("rows", "sets", "locks")
+def increment_and_read(product):
+    rows = Product.objects.filter(pk=product)
+    return rows.update(amount=F("amount") + 1), _seen(rows)
+
+
+@operation("rows", "sets")
+def take_if_in_stock(product):
+    return Product.objects.filter(pk=product, amount__gt=0).update(amount=F("amount") - 1)
+
+
+@operation("rows", "locks")
+def update_nothing(product):
+    return Product.objects.filter(pk=product).update(amount=F("amount"))
+
+
+@operation("sets")
+def update_many(amount):
+    return Product.objects.filter(pk__gt=0, amount__gte=amount).update(amount=F("amount") * 2)
+
+
+@operation("sets")
+def bulk_update(product, other, amount):
+    return Product.objects.bulk_update([Product(pk=pk, amount=amount + pk) for pk in (product, other)], ["amount"])
+
+
+@operation("sets")
+def copy_by_subquery(product, other):
+    source = Product.objects.filter(pk=other).values("amount")
+    return Product.objects.filter(pk=product).update(amount=Subquery(source))
+
+
+@operation("sets", "references")
+def update_if_ordered(product):
+    ordered = Exists(Order.objects.filter(product=OuterRef("pk")))
+    return Product.objects.filter(ordered, pk=product).update(amount=F("amount") + 10)
+
+
+@operation("sets", "references")
+def create_product_with_order(label, amount):
+    Product.objects.create(label=label, amount=amount).order_set.create(label=label)
+
+
+@operation("references", "queue")
+def create_order(label, product):
+    created = Order.objects.create(label=label, product_id=product)
+    return _seen(Order.objects.filter(pk=created.pk))
+
+
+@operation("references")
+def move_order(order, product):
+    return Order.objects.filter(pk=order).update(product_id=product)
+
+
+@operation("references", "many to many")
+def delete_product(product):
+    return Product.objects.filter(pk=product).delete()
+
+
+@operation("references", "queue")
+def sum_orders():
+    return list(Product.objects.annotate(sum=Sum("order__amount")).order_by("label").values_list("label", "sum"))
+
+
+@operation("queue")
+def delete_orders(amount):
+    return Order.objects.filter(pk__gt=0, amount=amount % 2).delete()
+
+
+@operation("rows", "locks", "references")
+def lock_and_save(product, locking):
+    found = Product.objects.select_for_update(**locking).get(pk=product)
+    found.amount += 1
+    found.save(update_fields=["amount"])
+    return found.amount
+
+
+@operation("locks")
+def lock_many(amount, locking):
+    return list(Product.objects.select_for_update(**locking).filter(amount__gte=amount).values_list("amount"))
+
+
+@operation("locks", "queue")
+def lock_with_product(order, of, locking):
+    found = Order.objects.select_related("product").select_for_update(of=of, **locking).get(pk=order)
+    return _seen([found, found.product])
+
+
+@operation("queue")
+def take_orders(limit, locking):
+    taken = list(Order.objects.select_for_update(**locking).filter(amount=0)[:limit])
+    return _seen(taken), Order.objects.filter(pk__in=[each.pk for each in taken]).update(amount=1)
+
+
+@operation("queue")
+def take_free_orders(limit):
+    return take_orders(limit, {"skip_locked": True})
+
+
+@operation("queue")
+def take_order_in_one_statement(locking):
+    with transaction.atomic(savepoint=False):
+        first = Order.objects.select_for_update(**locking).filter(amount=0).values("pk")[:1]
+        return Order.objects.filter(pk=Subquery(first)).update(amount=F("amount") + 1)
+
+
+@operation("names")
+def create_customer(label, name):
+    Customer.objects.create(label=label, name=name)
+
+
+@operation("names")
+def rename(customer, name, active):
+    return Customer.objects.filter(pk=customer).update(name=name if active else None)
+
+
+@operation("names", "constraints")
+def delete_customer(customer):
+    return Customer.objects.filter(pk=customer).delete()
+
+
+@operation("names", "constraints")
+def credit_customer(customer):
+    return Customer.objects.filter(pk=customer).update(amount=F("amount") + 1), _seen(Customer.objects.all())
+
+
+@operation("names")
+def get_or_create(label, name):
+    found, created = Customer.objects.get_or_create(name=name, defaults={"label": label})
+    return _seen([found]), created
+
+
+@operation("names")
+def update_or_create(label, name, amount):
+    found, created = Customer.objects.update_or_create({"amount": amount}, {"label": label}, name=name)
+    return _seen([found]), created
+
+
+@operation("names")
+def bulk_create_or_ignore(label, name):
+    rows = [Customer(label=label, name=name), Customer(label=label + 1, name="dee")]
+    Customer.objects.bulk_create(rows, ignore_conflicts=True)
+
+
+@operation("names")
+def bulk_create_or_update(label, name, amount):
+    rows = [Customer(label=label, name=name, amount=amount), Customer(label=label + 1, name="dee", amount=amount)]
+    Customer.objects.bulk_create(rows, update_conflicts=True, unique_fields=["name"], update_fields=["amount"])
+    return _seen(Customer.objects.filter(pk__in=[row.pk for row in rows]))
+
+
+@operation("constraints")
+def create_with_email(label, email):
+    Customer.objects.create(label=label, email=email)
+
+
+@operation("constraints")
+def change_email(customer, email):
+    return Customer.objects.filter(pk=customer).update(email=email)
+
+
+@operation("constraints")
+def create_with_seat(label, seat):
+    Customer.objects.create(label=label, row=1, seat=seat)
+
+
+@operation("constraints")
+def change_seat(customer, seat):
+    return Customer.objects.filter(pk=customer).update(row=1, seat=seat)
+
+
+@operation("constraints")
+def create_with_card(label, card, active):
+    Customer.objects.create(label=label, card=card, active=active)
+
+
+@operation("constraints")
+def activate(customer, active):
+    return Customer.objects.filter(pk=customer).update(active=active)
+
+
+@operation("many to many")
+def add_tag(product, tag):
+    Product(pk=product).tags.add(tag)
+
+
+@operation("many to many")
+def remove_tag(product, tag):
+    Product(pk=product).tags.remove(tag)
+
+
+@operation("many to many")
+def set_tags(product, tag):
+    tags = Product(pk=product).tags
+    tags.set([tag])
+    return _seen(tags.all())
+
+
+@operation("many to many")
+def create_tag(label, product):
+    Product.objects.get(pk=product).tags.create(label=label)
+    return _seen(Tag.objects.filter(product=product))
+
+
+@operation("uuid")
+def create_voucher(label, key):
+    Voucher.objects.create(pk=key, label=label)
+
+
+@operation("uuid", "references")
+def save_voucher(label, key, product):
+    Voucher(pk=key, label=label, product_id=product).save()
+
+
+@operation("uuid")
+def redeem_voucher(key, locking):
+    rows = Voucher.objects.filter(pk=key)
+    return _seen(rows.select_for_update(**locking)), rows.update(amount=F("amount") + 1)
+
+
+@operation("uuid")
+def get_or_create_voucher(label, key):
+    found, created = Voucher.objects.get_or_create(pk=key, defaults={"label": label})
+    return _seen([found]), created
+
+
+@operation("uuid")
+def delete_voucher(key):
+    return Voucher.objects.filter(pk=key).delete()

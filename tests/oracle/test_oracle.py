@@ -1,0 +1,41 @@
+"""A few random schedules, compared with PostgreSQL; `make oracle` runs 2,000."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.support.seeds import choose_seed
+
+from .databases import Cluster, Postgresql
+from .differences import Unexplained, compare
+from .schedules import run_schedule
+
+
+@pytest.fixture(scope="module")
+def postgresql() -> Iterator[Postgresql]:
+    with ExitStack() as stack:
+        yield Postgresql(stack)
+
+
+def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
+    postgresql: Postgresql, tmp_path: Path
+) -> None:
+    first, waits = choose_seed(), 0
+    with ExitStack() as stack:
+        cluster = Cluster(stack, tmp_path, isolation_level="read committed")
+        for seed in range(first, first + 20):
+            trace = run_schedule(cluster, seed)
+            compare(trace, postgresql, seed)
+            waits += sum(step.client not in step.reports for step in trace.steps)
+    assert waits
+
+
+def test_the_comparison_rejects_serializable_transactions(postgresql: Postgresql, tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        cluster = Cluster(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
+        with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
+            compare(run_schedule(cluster, 17), postgresql, 17)
