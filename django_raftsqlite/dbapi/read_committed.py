@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ..common.clock import monotonic
-from ..exceptions import LeaseTimeout, TransactionConflict
+from ..exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Author, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Pinned, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -43,14 +43,19 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _author(self) -> Author:
         return super()._author()._replace(takes_locks=self.takes_locks)
 
-    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+    def _latest_deadline(self, deadline: float) -> float:
         """Wait for a turn for as long as for a row, since a holder that cannot step aside keeps its turn instead."""
-        latest = deadline + self._longest_wait - self._timeout
+        return deadline + self._longest_wait - self._timeout
+
+    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+        latest = self._latest_deadline(deadline)
         while True:
             try:
                 return super()._begin(deadline, nowait=nowait and not self.takes_locks)
-            except LeaseTimeout:
-                if nowait or not self._timeout or monotonic() >= latest:
+            except (LeaseTimeout, Unavailable) as error:
+                # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
+                down = isinstance(error, Unavailable) and error.reason != "too slow"
+                if down or nowait or not self._timeout or monotonic() >= latest:
                     raise
                 deadline = min(monotonic() + self._timeout, latest)
 

@@ -278,6 +278,10 @@ class Transaction(ABC):
                         "database is locked: the transaction repeatedly lost the write lease"
                     ) from None
 
+    def _latest_deadline(self, deadline: float) -> float:
+        """Return the time until which a wait with that deadline continues while other writers have the turn."""
+        return deadline
+
     def _author(self) -> Author:
         return Author(self._id, os.getpid(), threading.current_thread().name, monotonic() - self._began)
 
@@ -327,7 +331,7 @@ class Transaction(ABC):
                 self._check_script(session)
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
-                if monotonic() < deadline or isinstance(error, RowLocked):
+                if monotonic() < self._latest_deadline(deadline) or isinstance(error, RowLocked):
                     continue
                 session.rollback()
                 raise _not_in_time(error) from error
@@ -535,7 +539,7 @@ class Transaction(ABC):
             try:
                 self._send_commit(self.session, [step.statement for step in self._net if step.sent])
             except (Moved, LeaseLost, HostLost) as error:
-                if monotonic() >= deadline and not isinstance(error, RowLocked):
+                if monotonic() >= self._latest_deadline(deadline) and not isinstance(error, RowLocked):
                     raise _not_in_time(error) from error
                 self._rebase(error)
                 if monotonic() < self._row_deadline < inf:  # a wait for a row has a limit of its own

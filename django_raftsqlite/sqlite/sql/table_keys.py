@@ -40,7 +40,7 @@ class TableKeys:
 
     - ``columns`` are quoted, and ordered as in a changeset. A table without a primary key begins with ``_rowid_``.
     - ``identity`` is the key that names a row, and ``stored`` holds the positions of the columns that matter.
-    - ``parents`` holds each table to whose primary key this one refers, with the referring columns.
+    - ``parents`` holds each table to which this one refers, the referring columns, and the parent's if named.
     - ``automatic`` is the INTEGER PRIMARY KEY, if there is one. ``reservable`` says that it has AUTOINCREMENT, and
       that the table has no ON CONFLICT clause.
     """
@@ -50,7 +50,7 @@ class TableKeys:
     stored: range
     identity: Unique
     uniques: list[Unique]
-    parents: list[tuple[str, list[str]]]
+    parents: list[tuple[str, list[str], list[str]]]
     automatic: str | None
     reservable: bool
     has_rowid: bool
@@ -119,10 +119,10 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     if identity is None:
         identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], ["BINARY"])
         columns = columns if automatic else ["_rowid_", *columns]
-    references = query('SELECT id, "table", "from" FROM pragma_foreign_key_list(?) AS key WHERE ' + _TO_PRIMARY)
+    references = query('SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY id, seq')
     parents = [
-        (folded(parent), [quoted(row[2]) for row in rows])
-        for (_, parent), rows in groupby(references, lambda row: row[:2])
+        (folded(rows[0][1]), [quoted(row[2]) for row in rows], [quoted(row[3]) for row in rows if row[3]])
+        for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))
     ]
     words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
     return TableKeys(
@@ -131,15 +131,12 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         range(table in _UNIQUE_KEY_SERVICES, len(columns)),
         identity,
         uniques,
-        [(parent, referring) for parent, referring in parents if set(referring) <= set(columns)],
+        [parent for parent in parents if set(parent[1]) <= set(columns)],
         automatic,
         reservable="AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words),
         has_rowid=not kinds[0][0],
         has_triggers="TRIGGER" in sql_of,
     )
-
-
-_TO_PRIMARY = '"to" IS NULL OR "to" IN (SELECT name FROM pragma_table_info(key."table") WHERE pk) ORDER BY id, seq'
 
 
 def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:

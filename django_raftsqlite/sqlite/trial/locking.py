@@ -105,7 +105,7 @@ class Locking:
             if convert_error(error).code in _COLLISIONS and self._connection.in_transaction:
                 self._wait_for_colliding(statement)
             raise
-        locks = touched.locks()
+        locks = touched.locks(deletes=traits(statement.sql).verb == "DELETE")
         if self._holders:
             self._acquire(locks, new={row.lock for row in touched.rows if row.operation == "INSERT"})
             self._references |= dict.fromkeys(filter(self._blockers, touched.references()))
@@ -123,16 +123,19 @@ class Locking:
         """Raise Blocked if a write collided with a row that another transaction has changed or deleted.
 
         SQLite does not say which row that was, so the write is tried with OR REPLACE, which deletes the row.
+        An UPDATE first queues for its own rows.
         """
-        locks = [RowLock(target_table(statement.sql), WHOLE, CHANGED)]
-        if not self._blockers(locks[0]):
+        table = RowLock(target_table(statement.sql), WHOLE, LOCKED)
+        if not self._blockers(table):
             return
         try:
             with self._connection.counters.uncounted(), self._savepoint(keep=False):
-                locks = self._recorded(_replacing(statement))[1].locks()
+                touched = self._recorded(_replacing(statement))[1]
+            locks, updated = touched.locks(), [row.lock for row in touched.rows if row.operation == "UPDATE"]
         except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
-            pass  # the row stays unknown, so any changed row of the table counts
-        self._wait_for(lock._replace(mode=CHANGED) for lock in locks)
+            locks, updated = [table], []  # the row stays unknown, so any changed row of the table counts
+        self._acquire(updated)
+        self._wait_for((lock._replace(mode=CHANGED) for lock in locks), updated)
 
     @contextmanager
     def _savepoint(self, *, keep: bool) -> Iterator[None]:

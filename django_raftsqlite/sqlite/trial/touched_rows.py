@@ -37,9 +37,15 @@ class TouchedRow:
     indirect: bool = False
 
     @property
+    def changed(self) -> set[str]:
+        """The columns that an UPDATE changed."""
+        return {self.table.columns[place] for place in self.replaced}
+
+    @property
     def lock(self) -> RowLock:
-        """The lock on the row itself."""
-        mode = LOCKED | CHANGED | (KEY if self.operation == "DELETE" else 0)
+        """The lock on the row itself. As on PostgreSQL, a change of a unique column makes references wait."""
+        rekeyed = any(self.changed.intersection(unique.expressions) for unique in self.table.uniques)
+        mode = LOCKED | CHANGED | (KEY if rekeyed or self.operation == "DELETE" else 0)
         return RowLock(self.table.name, self.table.identity.key(self.table.identify(self.values)), mode)
 
 
@@ -136,9 +142,9 @@ class TouchedRows:
                 rows.append(_touched(table, now, values, operation, indirect))
         return rows
 
-    def locks(self) -> list[RowLock]:
+    def locks(self, *, deletes: bool = False) -> list[RowLock]:
         """Return the locks on the rows and on their unique values, or on their tables."""
-        locks = [RowLock(table, WHOLE, LOCKED | CHANGED) for table in sorted(self.tables)]
+        locks = [RowLock(table, WHOLE, LOCKED | CHANGED | (KEY if deletes else 0)) for table in sorted(self.tables)]
         for row in self.rows:
             keys = () if row.operation == "DELETE" else row.table.unique_keys(row.values)
             locks += [row.lock, *(RowLock(row.table.name, key, LOCKED | CHANGED) for key in keys)]
@@ -148,12 +154,19 @@ class TouchedRows:
         """Return the requests for the rows to which the statement wrote a reference."""
         locks = []
         for row in self.rows:
-            changed = {row.table.columns[place] for place in row.replaced}
-            for name, columns in row.table.parents:
+            for name, columns, referenced in row.table.parents:
                 parent = self._keys_of(name)
-                if parent is not None and (row.operation == "INSERT" or not changed.isdisjoint(columns)):
-                    locks.append(RowLock(name, parent.identity.key(row.table.pick(row.values, columns)), KEY))
+                if parent is not None and (row.operation == "INSERT" or not row.changed.isdisjoint(columns)):
+                    keys = self._identify(parent, referenced, row.table.pick(row.values, columns))
+                    locks += [RowLock(name, parent.identity.key(key), KEY) for key in keys]
         return locks
+
+    def _identify(self, table: TableKeys, columns: list[str], values: Row) -> list[Row]:
+        """Return the name of the row that has ``values`` in ``columns``, which default to the primary key."""
+        if columns in ([], table.identity.expressions):
+            return [values]
+        condition = " AND ".join(f"{column} = ?" for column in columns)
+        return [table.identify(row) for row in self._connection.execute(f"{table.select} WHERE {condition}", values)]
 
     def pinned(self, target: str, rowcount: int) -> list[Pinned] | None:
         """Return a statement that names the rows and their new values, or none at all if no row was written.
@@ -168,7 +181,9 @@ class TouchedRows:
             return []
         if not rows or table.has_triggers or any(None in table.identify(row.values) for row in rows):
             return None
-        sql, columns = _rewritten(table, rows)
+        # UPDATE FROM goes by rowid, but rows that pass a unique value on must be written in their first order.
+        ordered = bool(table.uniques) and list(self._rowids) != sorted(self._rowids)
+        sql, columns = _rewritten(table, rows, upsert=ordered and "_rowid_" not in table.columns)
         parameters = [value for row in rows for value in table.pick(row.values, columns)]
         if not sql or len(parameters) > self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER):
             return None
@@ -186,14 +201,14 @@ def _touched(table: TableKeys, now: Any, before: Any, operation: str, indirect: 
     return TouchedRow(table, now, changed, operation, indirect)
 
 
-def _rewritten(table: TableKeys, rows: list[TouchedRow]) -> tuple[str, list[str]]:
+def _rewritten(table: TableKeys, rows: list[TouchedRow], *, upsert: bool) -> tuple[str, list[str]]:
     """Return the SQL that writes ``rows``, or "", and the columns whose values are the parameters for each row."""
     name, key, operations = quoted(table.name), table.identity.expressions, {row.operation for row in rows}
     if "DELETE" in operations:
         return f"DELETE FROM {name} WHERE {table.among(len(rows))}" if len(operations) == 1 else "", key
     places = sorted({place for row in rows for place in row.replaced})
     changed = [table.columns[place] for place in places] or table.columns[-1:]
-    if "INSERT" in operations:
+    if upsert or "INSERT" in operations:
         columns = [table.columns[place] for place in table.stored]
         sql = f"INSERT INTO {name} ({', '.join(columns)}) {values_clause(len(rows), len(columns))}"
         if "UPDATE" in operations:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi import transaction
 from django_raftsqlite.dbapi.errors import borrowed
-from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict
+from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.process import ProcessNode
@@ -34,6 +35,7 @@ CREATE TABLE keyless (n);
 CREATE TABLE page (id INTEGER PRIMARY KEY AUTOINCREMENT, body);
 CREATE VIRTUAL TABLE search USING fts5 (body);
 CREATE TRIGGER searchable AFTER INSERT ON page BEGIN INSERT INTO search (rowid, body) VALUES (NEW.id, NEW.body); END;
+CREATE TABLE label (item REFERENCES item (name) DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE unrelated (n);
 INSERT INTO item (name) VALUES ('a'), ('b'), ('c');
 INSERT INTO line (item) VALUES (1);
@@ -120,6 +122,9 @@ def person(**values):
         ("DELETE FROM item WHERE id = 2", "INSERT INTO item (name) VALUES ('b') ON CONFLICT DO NOTHING", 1),
         ("INSERT INTO item (name) VALUES ('x')", "UPDATE item SET name = 'x' WHERE id = 1", IntegrityError),
         ("DELETE FROM item WHERE id = 2", "INSERT INTO line (item) VALUES (2)", IntegrityError),
+        ("DELETE FROM item WHERE id = 2", "INSERT INTO label VALUES ('b')", IntegrityError),
+        ("UPDATE item SET name = 'x' WHERE id = 2", "INSERT INTO label VALUES ('b')", IntegrityError),
+        (JOINED, "UPDATE item SET name = 'b' WHERE id = 1", IntegrityError),
         ("UPDATE part SET n = 1", "DELETE FROM line", 1),
         (person(code="a"), person(code="a"), IntegrityError),
         (person(code="a", nick="Al"), person(code="b", nick="aL"), IntegrityError),
@@ -148,6 +153,7 @@ def test_a_write_waits_for_the_holder_and_then_runs_on_the_new_state(site, held,
         (FIRST, "INSERT INTO line (item) VALUES (1)"),
         (FIRST, "INSERT OR IGNORE INTO item (name) VALUES ('b')"),
         (FIRST, "UPDATE item SET n = raftsqlite_time() WHERE id = 2"),
+        (FIRST, "INSERT INTO label VALUES ('a')"),
         (FIRST, "VACUUM"),
         (f"SELECT n FROM item ORDER BY id DESC LIMIT 1 {FOR_UPDATE}", "INSERT INTO item (name) VALUES ('x')"),
         (JOINED + locking_options(['"line"'], no_key=False), FIRST),
@@ -184,6 +190,50 @@ def test_a_transaction_commits_the_changes_that_it_saw_and_leaves_later_rows_alo
     assert holder.execute("SELECT * FROM item").fetchall() == seen
     holder.commit()
     assert site.rows("SELECT * FROM item") == seen
+
+
+def test_an_update_that_shifts_unique_values_is_repeated_in_its_own_order(site):
+    site.rows("INSERT INTO Übung (code, nick) VALUES ('c', 3), ('b', 2), ('a', 1)")
+    site.begin("UPDATE Übung SET nick = nick - 1 WHERE code BETWEEN 'a' AND 'c'").commit()
+    assert site.rows("SELECT nick FROM Übung ORDER BY code") == [(0,), (1,), (2,)]
+
+
+def test_a_reference_waits_for_the_deletion_of_many_rows(site):
+    site.rows(MANY)
+    holder = site.begin("DELETE FROM item WHERE id > 1")
+    waiter = site.start(site.connect().execute, "INSERT INTO line (item) VALUES (2)")
+    holder.commit()
+    assert isinstance(waiter.exception(), IntegrityError)
+
+
+@pytest.mark.parametrize("reason", ["too slow", "no quorum"])
+def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, monkeypatch, reason):
+    holder, begin = site.begin(FIRST), site.node.begin
+
+    def time_out(*arguments, **options):
+        monkeypatch.setattr(site.node, "begin", begin)
+        raise Unavailable("the write lease was not granted", reason)
+
+    monkeypatch.setattr(site.node, "begin", time_out)
+    with suppress(Unavailable):
+        holder.commit()
+    assert site.rows("SELECT n FROM item WHERE id = 1") == [(reason == "too slow",)]
+
+
+def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
+    holder, begin = site.begin(FIRST), site.node.begin
+
+    def late_and_lost(*arguments, **options):
+        monkeypatch.setattr(site.node, "begin", begin)
+        monkeypatch.setattr(transaction, "monotonic", lambda: late)
+        session = begin(*arguments, **options)
+        session.rollback()
+        return session
+
+    late = transaction.monotonic() + scaled(5) + 0.9
+    monkeypatch.setattr(site.node, "begin", late_and_lost)
+    holder.commit()
+    assert site.rows("SELECT n FROM item WHERE id = 1") == [(1,)]
 
 
 def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):
