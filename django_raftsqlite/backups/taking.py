@@ -23,7 +23,7 @@ from ..common import files
 from ..common.clock import monotonic
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
-from ..node.disk_space import MAX_FLOOR_BYTES
+from ..node.disk_space import MAX_FLOOR_BYTES, SHARE
 from ..node.integrity.suspect import SuspectMarker
 from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
@@ -44,7 +44,7 @@ SCRATCH = "backup-"
 """The prefix of temporary folders in the node's folder. Abandoned folders are removed after SCRATCH_SECONDS."""
 SCRATCH_SECONDS = 24 * 3600.0
 RESERVE_BYTES = MAX_FLOOR_BYTES + 2 * BYTES_AT_ONCE
-"""The disk space that a backup leaves to the node, which refuses writes below its floor."""
+"""The most disk space that a backup leaves to the node, which refuses writes below its floor."""
 
 
 class BackupFailed(Exception):
@@ -276,9 +276,10 @@ def _compress(source: Path, target: Path, advance: Callable[[int], object]) -> N
 
 
 def keep_reserve(config: NodeConfig, size: int = 0) -> None:
-    """Raise NoSpace unless the node's disk can take ``size`` more bytes and keep :data:`RESERVE_BYTES` free."""
+    """Raise NoSpace unless the node's disk can take ``size`` more bytes and keep the node's floor free."""
+    reserve = min(RESERVE_BYTES, shutil.disk_usage(config.folder).total // SHARE + 2 * BYTES_AT_ONCE)
     try:
-        need_space(config.folder, size + RESERVE_BYTES - SPARE_BYTES)
+        need_space(config.folder, size + max(reserve - SPARE_BYTES, 0))
     except NoSpace as error:
         raise NoSpace(f"the node's disk has no room for another copy of the database: at least {error}") from error
 
