@@ -49,7 +49,7 @@ def test_a_node_whose_log_only_lacks_room_is_left_to_reopen_itself(opened, tmp_p
     log.close()
     with hosting.Hosting(["site", "cache"], lambda _line: None) as machine:
         for node in opened:
-            node.status.return_value = {"role": "failed", "reason": reason}
+            node.status.return_value = {"role": "failed", "reason": reason, "log_full": True}
         machine.check()
         assert machine.summary.count("is waiting for disk space") == 2
         assert not any(node.close.called for node in opened)
