@@ -53,6 +53,7 @@ def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Site) -> No
             site.type(f"rm -rf ../copy; cp -a . ../copy; cd ../copy; {change}; {DEPLOY}")
     assert installed() == before
 
+    site.type("rm machines/.gitignore; git check-ignore machines/authority.key; git checkout machines/.gitignore")
     site.type("git clean -qfX; test ! -e machines/environment; test ! -e machines/authority.key")
     site.type(f"echo DEBUG = True >>shop/settings.py; touch shop/local.py; {DEPLOY} --debug --ignored-files")
     site.type(f"touch notes; printf ' notes \\r\\n' >>machines/exclude; {DEPLOY}")

@@ -83,6 +83,11 @@ cp -RL "$here/deploy_steps" "$here/{{name}}.service" "$work/shared"
 excluded >"$work/shared/exclude"
 git ls-files -z --others --ignored --exclude-standard -- '*.py' >"$work/shared/ignored" 2>/dev/null ||
   [ ! -e .git ] || echo "git does not work here, so files that it ignores are shipped unchecked."
+# An older branch has no .gitignore in this directory, and git must ignore the secrets there too.
+(cd "$here" && list=$(git rev-parse --git-path info/exclude) && for secret in environment '*.key'; do
+  line="/$(git rev-parse --show-prefix | sed 's/[[*\\]/?/g')**/$secret"
+  grep -qxF "$line" "$list" || printf '\n%s\n' "$line" >>"$list"
+done) 2>/dev/null || :
 
 # Machines that are not named are locked too, if they can be reached, and say which release they have.
 for host in $all; do
