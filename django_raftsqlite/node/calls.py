@@ -56,6 +56,7 @@ ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusa
 ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
 LAST_TURN_SECONDS = 0.1  # how long a transaction may keep its turn when the host is about to exit
+LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
 RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
@@ -274,13 +275,14 @@ class Calls:
         return self._lease_queue.next_to_step_aside(watcher, timeout)
 
     def end_turns(self) -> None:
-        """Let an attached process's transaction finish or step aside, because this process is about to exit."""
+        """Let attached processes' transactions finish or step aside, because this process is about to exit."""
         self._lease_queue.close_after(LAST_TURN_SECONDS)
-        turn = self._lease_queue.holder
-        if turn is not None and turn.author.watcher and turn.author.process != os.getpid():
-            deadline = monotonic() + self.config.timeout
-            while self._transactions.is_open(turn) and monotonic() < deadline:
-                time.sleep(RETRY_SECONDS)
+        holder, began = self._lease_queue.holder, monotonic()
+        for turn in self._transactions.open_turns():
+            if (turn is holder or turn.committing) and turn.author.watcher and turn.author.process != os.getpid():
+                deadline = began + (self.config.timeout if turn is holder else LAST_COMMIT_SECONDS)
+                while turn in self._transactions.open_turns() and monotonic() < deadline:
+                    time.sleep(RETRY_SECONDS)
 
     def left_for_scratch(self) -> Callable[[], float]:
         """Start the timeout for a session's wait for scratch. Return a function that gives the remaining seconds."""

@@ -36,6 +36,18 @@ def test_a_host_that_exits_in_good_order_costs_no_id():
             assert found == [[2 * number + 1], [2 * number + 2]]
 
 
+def test_a_host_does_not_exit_while_a_reservation_is_under_way():
+    with scripted() as cluster:
+        holder = cluster.begin(cluster.second, atomic(cluster, CREATE, 2.0), cluster.guest(cluster.second))
+        cluster.let_pass(0.3)
+        other, host = cluster.begin(cluster.third, alone(CREATE)), cluster.second.host
+        assert cluster.world.run(cluster.world.now + 1.0, lambda: host._lease_queue.holder is None)
+        cluster.second.replace_host()
+        assert cluster.world.run(cluster.world.now + 1.0, lambda: cluster.second.host is not host)
+        assert cluster.first.row_locks
+        assert results(cluster, holder, other) == [[1], [2]]
+
+
 @pytest.mark.parametrize("failure", ["crash", "freeze"])
 def test_a_transaction_conflicts_if_a_failure_has_cost_its_id(failure):
     with scripted(fixed_lease_timeout=True) as cluster:

@@ -70,9 +70,10 @@ class Transactions:
                 del self._open[name]
                 self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
 
-    def is_open(self, turn: Turn) -> bool:
-        """Return whether a turn, or the COMMIT that ended it, is still in progress."""
-        return self._open.get(turn.author.transaction) is turn
+    def open_turns(self) -> list[Turn]:
+        """Return the turns that are awaited or held, or whose COMMITs are under way."""
+        with self._mutex:
+            return list(self._open.values())
 
     def check_renewal(self, lock: str) -> None:
         """Raise Ended if ``lock`` is the claim on the row locks of a transaction that was ended by force."""
