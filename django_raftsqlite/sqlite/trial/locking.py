@@ -131,7 +131,8 @@ class Locking:
         try:
             with self._connection.counters.uncounted(), self._savepoint(keep=False):
                 touched = self._recorded(_replacing(statement))[1]
-            locks, updated = touched.locks(), [row.lock for row in touched.rows if row.operation == "UPDATE"]
+            own = () if traits(statement.sql).insert else touched.rows
+            locks, updated = touched.locks(), [row.lock for row in own if row.operation == "UPDATE"]
         except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
             locks, updated = [table], []  # the row stays unknown, so any changed row of the table counts
         self._acquire(updated)
