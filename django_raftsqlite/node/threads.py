@@ -154,12 +154,16 @@ class Worker:
     def __init__(self, name: str, driver: RaftDriver) -> None:
         self._driver = driver
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._name = name
+        self._thread: threading.Thread | None = None
         self.stopping = False
 
     def start(self) -> None:
-        """Start the thread."""
-        start_thread(self._thread)
+        """Start the thread, unless it was started before. Raises RuntimeError during a shortage."""
+        if self._thread is None:
+            thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            start_thread(thread)
+            self._thread = thread
 
     def run(self, job: Callable[[], T], done: Callable[[T | Exception], object]) -> None:
         """Queue ``job``, after which ``done`` is called on the loop thread with the job's result or exception.
@@ -181,7 +185,7 @@ class Worker:
         """End the thread: wait up to ``timeout`` seconds for the running job, and drop the queued jobs."""
         self.stopping = True
         self._jobs.put(None)
-        if self._thread.is_alive():
+        if self._thread is not None:
             self._thread.join(timeout)
 
     @outlives_shortages

@@ -47,7 +47,6 @@ class Verification:
         self._machine = machine
         self._address = address
         self._worker = Worker(f"raftsqlite-verify {name}", driver)
-        self._started = False
         self._pinned: set[Connection] = set()
         self._newest = b""
         self._reported: tuple[bytes, frozenset[str]] | None = None
@@ -63,9 +62,7 @@ class Verification:
         self._newest = verification
         self.latest = {"id": verification, "index": index, "digest": None, "problem": None}
         try:
-            if not self._started:
-                self._worker.start()
-                self._started = True
+            self._worker.start()
             connection = self._machine.pin()
         except (apsw.Error, RuntimeError) as error:
             self.latest = {**self.latest, "problem": f"the content could not be read: {error}"}
