@@ -19,7 +19,7 @@ from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import Blocked, read_holders
+from ..replay.row_locks import PUBLISH, Blocked, read_holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import SERVICE_PREFIX, TableKeys, read_table_keys
@@ -190,6 +190,9 @@ class Scratch:
         if verb in DDL:
             self._changed_schema = True
             self._record_no_more()
+        elif statement.sql == PUBLISH:  # the record that it replaces may expire without a change of the base
+            self._record_no_more()
+            self._reached = None
         elif verb == "ROLLBACK":  # TO a savepoint
             self._disturbed = True
         elif self._records and not self._recorder.recording and verb in DML:

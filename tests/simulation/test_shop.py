@@ -1,0 +1,55 @@
+"""Both isolation levels on shared rows, in random runs. ``make simulate SHOP=1`` has them under all faults."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from django_raftsqlite.sqlite.replay import row_locks
+
+from .protections import PROTECTIONS
+from .scenario import Fault, Scenario
+from .simulation import run
+
+FAULTS = (Fault(0.5, "exit", 1), Fault(1.0, "transfer", -1), Fault(1.5, "exit", -1))
+CALM = Scenario(0, 3, 2.0, (0.0005, 0.003), FAULTS, 2, 1, 1, lease_timeout=0.3, services=True, shop=True)
+TROUBLED = replace(CALM, links_break=True)
+OFF = {protection.name: protection.off for protection in PROTECTIONS}
+
+
+def locks_expire_early():
+    return mock.patch.object(row_locks, "LEASE_MS", 30)
+
+
+@contextmanager
+def without_locks_or_checks():
+    with locks_expire_early(), OFF["lost row locks"]():
+        yield
+
+
+def test_exiting_hosts_and_new_leaders_cost_neither_an_id_nor_a_row_lock():
+    report = run(CALM)
+    assert report.violation is None and report.read_committed > 20
+    assert run(CALM).digest == report.digest
+
+
+def test_safety_does_not_rest_on_row_locks():
+    report = run(TROUBLED, switched_off=locks_expire_early)
+    assert report.violation is None and report.read_committed > 20
+
+
+@pytest.mark.parametrize(
+    ("scenario", "switched_off", "signs"),
+    [
+        (CALM, OFF["row locks"], ["fails at read committed"]),
+        (CALM, OFF["reserved ids"], ["gets the id", "was reserved"]),
+        (TROUBLED, without_locks_or_checks, ["money was lost", "has shown", "an update was lost"]),
+    ],
+    ids=["row locks", "reserved ids", "lost row locks"],
+)
+def test_the_shop_misses_a_protection(scenario, switched_off, signs):
+    violations = (str(run(replace(scenario, seed=seed), switched_off=switched_off).violation) for seed in range(10))
+    assert any(sign in violation for violation in violations for sign in signs)
