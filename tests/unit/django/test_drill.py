@@ -184,7 +184,8 @@ def test_no_file_is_overwritten_or_left_behind_and_yes_is_refused(site: Site, tm
     out = tmp_path / "out"
     out.mkdir()
     (out / "mine").write_text("mine")
-    flip(site.backups()[-1])
+    for backup in site.backups():
+        flip(backup)
     for arguments, message in [
         ([str(out / "mine")], "never overwritten"),
         ([str(site.config.name)], "the NAME of the database itself"),
