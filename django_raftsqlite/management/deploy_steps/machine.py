@@ -72,7 +72,6 @@ class Machine:
         if not self._state["undo"] or "secrets" not in self._state:
             self._state["secrets"] = self._release.secrets(installed=True)
         self._accidents.check_unit()
-        self._accidents.check_secrets()
         self._accidents.check_ignored_files()
         venv, new = self._build_venv()
         old, works = new, self._unit.exists()
@@ -92,6 +91,7 @@ class Machine:
         keep = self._release.previous_static_files(self._state["settings"].get("static"))
         self._files.save(new_settings=settings, keep=keep, served=self._service.why_no_answer() is None)
         self._refuse_edits(self._files.changes(self._release.wanted()))
+        self._accidents.check_secrets()
         running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
         if running and old["sqlite"] != new["sqlite"]:
             raise Failure(
