@@ -187,16 +187,7 @@ class Scratch:
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
             raise StatementError(apsw.SQLITE_ERROR, "no trial transaction is active")
-        if verb in DDL:
-            self._changed_schema = True
-            self._record_no_more()
-        elif statement.sql == PUBLISH:  # the record that it replaces may expire without a change of the base
-            self._record_no_more()
-            self._reached = None
-        elif verb == "ROLLBACK":  # TO a savepoint
-            self._disturbed = True
-        elif self._records and not self._recorder.recording and verb in DML:
-            self._recorder.start(MAX_MEMORY_BYTES)
+        self._prepare_recording(statement.sql, verb)
         try:
             if self._reached is not None and (verb in DML or verb in DEFINING):
                 self._reached.note(statement.sql, verb)
@@ -216,6 +207,18 @@ class Scratch:
             self._recorder.check_size()
             if self._changed_schema and verb not in QUERIES:
                 self._keys.clear()
+
+    def _prepare_recording(self, sql: str, verb: str) -> None:
+        if verb in DDL:
+            self._changed_schema = True
+            self._record_no_more()
+        elif sql == PUBLISH:  # the record that it replaces may expire without a change of the base
+            self._record_no_more()
+            self._reached = None
+        elif verb == "ROLLBACK":  # TO a savepoint
+            self._disturbed = True
+        elif self._records and not self._recorder.recording and verb in DML:
+            self._recorder.start(MAX_MEMORY_BYTES)
 
     def _run(self, statement: Statement) -> Result:
         table = self._keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None
