@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from itertools import islice, pairwise
+from itertools import islice, pairwise, takewhile
 from typing import Any, NamedTuple
 
 import apsw
@@ -110,7 +110,7 @@ class Locking:
             self._acquire(locks, new={row.lock for row in touched.rows if row.operation == "INSERT"})
             self._references |= dict.fromkeys(filter(self._blockers, touched.references()))
             if _may_skip_rows(statement.sql):
-                self._wait_for_colliding(statement)
+                self._wait_for_colliding(statement, set(locks))
         if takes_locks:
             result.footprint = Footprint(locks, touched.digest, touched.pinned(target, result.rowcount))
         return result
@@ -119,11 +119,12 @@ class Locking:
         touched, target = TouchedRows(self._connection, self._keys_of), target_table(statement.sql)
         return touched.record(lambda: run(self._connection, statement), target, self._recorder.shadow), touched
 
-    def _wait_for_colliding(self, statement: Statement) -> None:
+    def _wait_for_colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> None:
         """Raise Blocked if a write collided with a row that another transaction has changed or deleted.
 
         SQLite does not say which row that was, so the write is tried with OR REPLACE, which deletes the row.
-        An UPDATE first queues for its own rows.
+        An UPDATE first queues for its own rows. An INSERT keeps the ``written`` values before the first that it
+        skipped.
         """
         table = RowLock(target_table(statement.sql), WHOLE, LOCKED)
         if not self._blockers(table):
@@ -131,12 +132,15 @@ class Locking:
         try:
             with self._connection.counters.uncounted(), self._savepoint(keep=False):
                 touched = self._recorded(_replacing(statement))[1]
-            own = () if traits(statement.sql).insert else touched.rows
-            locks, updated = touched.locks(), [row.lock for row in own if row.operation == "UPDATE"]
+            locks, rows = touched.locks(), {row.lock: row.operation for row in touched.rows}
         except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
-            locks, updated = [table], []  # the row stays unknown, so any changed row of the table counts
-        self._acquire(updated)
-        self._wait_for((lock._replace(mode=CHANGED) for lock in locks), updated)
+            locks, rows = [table], {}  # the row stays unknown, so any changed row of the table counts
+        if traits(statement.sql).insert:
+            kept = list(takewhile(written.__contains__, (lock for lock in locks if lock not in rows)))
+        else:
+            kept = [lock for lock, operation in rows.items() if operation == "UPDATE"]
+            self._acquire(kept)
+        self._wait_for((lock._replace(mode=CHANGED) for lock in locks), kept)
 
     @contextmanager
     def _savepoint(self, *, keep: bool) -> Iterator[None]:

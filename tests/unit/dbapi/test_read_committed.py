@@ -293,6 +293,17 @@ def test_a_waiter_keeps_the_rows_before_the_one_that_it_waits_for(site):
     late.result()
 
 
+def test_an_insert_that_ignores_conflicts_keeps_only_the_values_before_the_one_that_it_waits_for(site):
+    holder, waiter = site.begin("DELETE FROM item WHERE id = 2"), site.begin()
+    waiting = site.start(waiter.execute, "INSERT OR IGNORE INTO item (name) VALUES ('x'), ('b'), ('y')")
+    site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('y')").result(0)
+    late = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('x')")
+    holder.commit()
+    assert waiting.result().rowcount == 2
+    waiter.commit()
+    assert isinstance(late.exception(), IntegrityError)
+
+
 def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site):
     holder, other = site.begin(FIRST), site.begin()
     with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
