@@ -21,6 +21,12 @@ from django_raftsqlite import LeaseTimeout, TransactionConflict
 
 DEADLOCK = "deadlock"
 LOCKED = "lock not available"
+RETRY = "RETRY"
+"""The verb with which a client pauses before it repeats a statement within the same step."""
+_ORPHANS = " UNION ".join(
+    f"SELECT 1 FROM oracle_{table} WHERE product_id > 0 AND product_id NOT IN (SELECT id FROM oracle_product)"
+    for table in ("order", "voucher", "product_tags")
+)
 
 
 class Imitation(Enum):
@@ -28,6 +34,8 @@ class Imitation(Enum):
 
     RUNS_ANEW = "The whole statement runs again."
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
+    AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
+    ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
     SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
 
 
@@ -132,6 +140,8 @@ class Client:
 
     def _commit(self, commit: Callable[[], None]) -> None:
         self._pause("COMMIT")
+        if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and connection.connection.execute(_ORPHANS).fetchall():
+            raise IntegrityError("foreign key")
         commit()
 
     def _execute(self, execute: Callable[..., Any], sql: str, parameters: Any, *more: Any) -> Any:
@@ -144,7 +154,14 @@ class Client:
         if Imitation.SUBQUERY_LOCKS_NOTHING in self._imitations and not sql.startswith("SELECT"):
             sql = re.sub(r" FOR (NO KEY )?UPDATE[A-Z ]*", "", sql)
         run = partial(execute, sql, parameters, *more)
-        return self._without_a_wait(run) if Imitation.RUNS_ANEW in self._imitations else run()
+        retries = Imitation.AUTOCOMMIT_RETRIES in self._imitations and connection.get_autocommit()
+        while True:
+            try:
+                return self._without_a_wait(run) if Imitation.RUNS_ANEW in self._imitations else run()
+            except Error as error:
+                if not retries or _kind(error) != DEADLOCK:
+                    raise
+            self._pause(RETRY)
 
     def _without_a_wait(self, run: Callable[[], Any]) -> Any:
         """Undo and repeat a statement on PostgreSQL until it has run without waiting."""

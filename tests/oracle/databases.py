@@ -21,7 +21,7 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
-from .client import Report, serve
+from .client import RETRY, Report, serve
 
 CLIENTS = "ABCDE"
 POLL_SECONDS = 0.01
@@ -155,8 +155,12 @@ class Postgresql(Database):
                 waits = self._waits() if left else {}
                 running = next((name for name in left if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
-                    running = max(circle, key=lambda name: (name in victims, left.index(name)))
+                    alone = {name for name in circle if not self.reports[name].in_transaction}
+                    running = max(circle.intersection(victims) or alone or circle, key=left.index)
                     self._cancel(running)
+                elif running is None and (running := next((n for n in reports if reports[n].verb == RETRY), None)):
+                    del reports[running]
+                    self._pipes[running].send(None)
         finally:
             for name in (*waiting, client):
                 self._sessions[name].resume()

@@ -36,6 +36,8 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
     return {
         Imitation.RUNS_ANEW: step.client not in step.reports or bool(step.victims),
         Imitation.DEADLOCK_ENDS_ALL: bool(step.victims),
+        Imitation.AUTOCOMMIT_RETRIES: bool(step.waiting),
+        Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith('DELETE FROM "oracle_product" '),
         Imitation.SUBQUERY_LOCKS_NOTHING: "for update" in sql and not sql.startswith("SELECT"),
     }[imitation]
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.seeds import choose_seed
 
+from .client import Imitation
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
 from .schedules import run_schedule
@@ -32,6 +33,12 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
             compare(trace, postgresql, seed)
             waits += sum(step.client not in step.reports for step in trace.steps)
     assert waits
+
+
+@pytest.mark.parametrize("imitation", Imitation)
+def test_the_manual_lists_each_accepted_difference(imitation: Imitation) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "limitations.md").read_text()
+    assert imitation.value in page.partition("## Differences from PostgreSQL")[2]
 
 
 def test_the_comparison_rejects_serializable_transactions(postgresql: Postgresql, tmp_path: Path) -> None:
