@@ -87,7 +87,7 @@ def start_sites(stack: ExitStack, python: Path, folder: Path, isolation_level: s
             server = subprocess.Popen(command, env=variables, cwd=folder, pass_fds=[listener.fileno()])
             stack.callback(stack.enter_context(server).terminate)
             sites.append(f"http://127.0.0.1:{listener.getsockname()[1]}")
-    subprocess.run([python, "-m", "django", "migrate", "--verbosity=0"], env=variables, cwd=folder, check=True)
+    subprocess.run([python, "-m", "django", "migrate", "--run-syncdb", "-v0"], env=variables, cwd=folder, check=True)
     return sites
 
 

@@ -6,6 +6,18 @@ import os
 import oscar
 from oscar.defaults import *  # noqa: F403
 
+
+class NoMigrations:
+    """Makes ``migrate --run-syncdb`` create all tables directly, since Oscar's migrations take long."""
+
+    def __contains__(self, label):
+        return "raftsqlite" not in label
+
+    def __getitem__(self, label):
+        return None
+
+
+MIGRATION_MODULES = NoMigrations()
 DATABASES = {"default": json.loads(os.environ["OSCAR_DATABASE"])}
 SECRET_KEY = "only for this test"
 ALLOWED_HOSTS = ["127.0.0.1"]
