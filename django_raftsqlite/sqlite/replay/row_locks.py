@@ -80,11 +80,11 @@ class Holder(NamedTuple):
     def queues_for(self, lock: RowLock) -> bool:
         """Return whether a later request for ``lock`` must queue behind this transaction's wait."""
         wanted = self.wanted
-        if wanted is None or wanted.mode != LOCKED:
+        if wanted is None or wanted.mode not in {LOCKED, KEY}:
             return False
         if wanted.key == WHOLE:
             return lock.mode == ADMISSION and wanted.table in {"", lock.table}
-        return wanted == lock
+        return wanted._replace(mode=LOCKED) == lock
 
     def encoded(self) -> bytes:
         """Return the record as it is stored."""

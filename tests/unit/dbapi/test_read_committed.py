@@ -304,6 +304,16 @@ def test_an_insert_that_ignores_conflicts_keeps_only_the_values_before_the_one_t
     assert isinstance(late.exception(), IntegrityError)
 
 
+def test_a_commit_that_waits_for_a_parent_is_not_overtaken(site):
+    select = f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}"
+    holder, child, later = site.begin(select), site.begin("INSERT INTO line (item) VALUES (2)"), site.begin()
+    calls = [site.start(child.commit), site.start(later.execute, select)]
+    holders = site.holders()
+    holder.commit()
+    assert sorted(len(row_locks.waits_for(holders, name)) for name in holders) == [0, 1, 2]
+    assert [call.exception() for call in calls] == [None, None]
+
+
 def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site):
     holder, other = site.begin(FIRST), site.begin()
     with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
