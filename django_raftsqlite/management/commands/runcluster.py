@@ -140,7 +140,8 @@ class Command(BaseCommand):
         if node.number > 1:
             environment["DJANGO_RUNSERVER_HIDE_WARNING"] = "true"  # once is enough
         colour = ("--force-color",) if self._colour else ("--no-color",)
-        return Program(node.name, (*_manage(), *arguments, *colour), environment)
+        # The option precedes a subcommand such as a verb of `raft`, which would reject it.
+        return Program(node.name, (*_manage(), *arguments[:1], *colour, *arguments[1:]), environment)
 
     def _afterwards(self, node: PlannedNode, aliases: list[str], commands: list[str]) -> list[Program]:
         # With the node's environment, these commands attach to the running node.
