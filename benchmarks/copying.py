@@ -44,7 +44,7 @@ DIRECTIONS = [("pg", "default"), ("default", "pg")]
 def measure(site: Project, line: str) -> tuple[float, float]:
     """Run a command, and return its seconds and its peak memory in MiB."""
     seconds, memory = map(float, site.run("-c", MEASURE, *line.split()).split())
-    print(f"  {line:<55}{seconds:7.1f} s{memory:6.0f} MiB", flush=True)
+    print(f"  {line:<65}{seconds:7.1f} s{memory:6.0f} MiB", flush=True)
     return seconds, memory
 
 

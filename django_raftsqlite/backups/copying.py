@@ -131,18 +131,24 @@ class Copy:
         old, new = Table(self._source, model, old_name, [], []), Table(self._target, model, new_name, [], [])
         old_types, new_types = old.engine.tables[old.name], new.engine.tables[new.name]
         by_short_name = {name[:POSTGRESQL_NAME_LENGTH]: name for name in new_types}
-        vectors = []
+        search = _search_columns(old_types, new_types)
         for column, old_type in old_types.items():
-            other = column if column in new_types else by_short_name.get(column[:POSTGRESQL_NAME_LENGTH], "")
-            if is_vector := [old_type, new_types.get(other)].count("tsvector") == 1:
-                vectors.append(column)
-            elif not other:
+            if column in search:
+                continue
+            other = column if column in new_types else by_short_name.get(column[:POSTGRESQL_NAME_LENGTH])
+            if other is None:
                 raise CopyFailed(f"{new.engine.alias} lacks the column {old.name}.{column}: add it there, or drop it")
-            for table, name in ((old, column), (new, other)) if other else ():
+            for table, name in ((old, column), (new, other)):
                 table.columns.append(name)
-                table.codecs.append(SEARCH_VECTOR if is_vector else self._codec(old_type, new_types[other], table))
-        if vectors:
-            self.notes.append(f"Rebuild the search index in {model._meta.label}: {', '.join(vectors)} not copied.")
+                table.codecs.append(self._codec(old_type, new_types[other], table))
+        for column in sorted(search & new_types.keys()):
+            # The key stands in for the source's value, which may be missing or NULL.
+            for table, name in ((old, old.columns[old.key[0]]), (new, column)):
+                table.columns.append(name)
+                table.codecs.append(SEARCH_VECTOR)
+        if search:
+            names = ", ".join(sorted(search))
+            self.notes.append(f"Rebuild the search index in {model._meta.label}. Columns not copied: {names}.")
         return old, new
 
     def _codec(self, old_type: str, new_type: str, table: Table) -> Codec:
@@ -173,6 +179,14 @@ class Copy:
             advice = f"{self._target.alias} cannot hold these values exactly. Correct them, or add --inexact:"
             raise CopyFailed("\n  ".join([advice, *changes]))
         self.notes += changes
+
+
+def _search_columns(old: dict[str, str], new: dict[str, str]) -> set[str]:
+    """Return the columns of a search index that each backend defines differently, given both sides' types."""
+    vectors = {name for name in old | new if [old.get(name), new.get(name)].count("tsvector") == 1}
+    if vectors & old.keys() & new.keys():  # the model itself depends on the backend, as Wagtail's does
+        return vectors | {name for name in old.keys() ^ new.keys() if (old | new)[name] == "text"}
+    return vectors
 
 
 def _fill(old: Table, new: Table, advance: Callable[[int], object]) -> int:

@@ -59,8 +59,8 @@ def on_three_nodes(site: Project, *commands: list[str]) -> None:
         finished = False
         for line in cluster.stdout:
             print(line, end="")
-            if line.rstrip().endswith(END):
-                finished = True
+            if line.rstrip().endswith(END) or "ended with exit status" in line:
+                finished |= END in line
                 cluster.send_signal(signal.SIGINT)
         deadline.cancel()
     assert finished

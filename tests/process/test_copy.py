@@ -173,3 +173,22 @@ def test_a_write_to_the_cluster_right_after_the_load_is_noticed(site):
     site("def write(alias): return sql(alias, 'DELETE FROM copied_log') or []", "0")
     writing = "with mock.patch('django_raftsqlite.management.backup.backups.empty_caches', write):"
     assert "copied.Log now differs" in site(f"{writing} ended = raft({IN.split()})", "ended[1]")
+
+
+@pytest.mark.parametrize(("source", "target"), [("pg", "default"), ("default", "berlin")])
+def test_a_row_that_breaks_a_constraint_in_sqlite_is_named(site, source, target):
+    run(site, target, "CREATE UNIQUE INDEX twins ON copied_thing (name) WHERE name = 'twin'")
+    run(site, source, "UPDATE copied_thing SET name = 'twin'")
+    assert f"{target} refuses copied.Thing (key 2)" in site.raft(
+        f"copy --from {source} --to {target} --yes", status=1
+    )
+    run(site, target, "DROP INDEX twins")
+
+
+def test_a_search_table_that_differs_by_backend_keeps_its_rows(site):
+    run(site, "default", "ALTER TABLE copied_pair ADD COLUMN body text")
+    run(site, "pg", "DELETE FROM copied_pair")
+    run(site, "pg", "ALTER TABLE copied_pair ADD body tsvector NOT NULL, ADD body_text text NOT NULL")
+    for words in (OUT, IN):
+        assert "copied.Pair. Columns not copied: body, body_text." in site.raft(words)
+    assert site("content('default')") == site("content('master')")

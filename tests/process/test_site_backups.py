@@ -186,6 +186,8 @@ def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, ke
 
     alone = shutil.copytree(kept / "raftsqlite/default", kept / "alone", ignore=shutil.ignore_patterns("log"))
     (alone / "log").mkdir()
+    with Site(kept.parent / "new", directory(kept.parent / "unused")) as new:
+        assert "ends before the damaged" in new.raft(f"restore {alone} --into past/", status=1)
     assert "are missing" in site.raft(f"restore {alone} --yes")
     assert site("photos()") == {}
 
