@@ -94,7 +94,7 @@ def main() -> int:
     parser.add_argument("--no-shrink", action="store_true", help="do not look for a smaller schedule of faults")
     parser.add_argument("--shop", action="store_true", help="mix both isolation levels in every seed")
     options = parser.parse_args()
-    make = partial(scenarios.make, shop=options.shop)
+    make = partial(scenarios.make, shop=options.shop or None)
     if options.seed is not None:
         return _one(make(options.seed), trace=options.trace, shrinking=not options.no_shrink)
     end = options.start + (options.seeds or 10**9)

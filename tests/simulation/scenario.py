@@ -139,8 +139,8 @@ GENTLE = ("exit", "transfer", "kill_guest", "clock_jump", "back_up")
 """The kinds of fault that must cost no surviving transaction an id or a row lock."""
 
 
-def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool = False) -> Scenario:
-    """Return the scenario of a seed. Three of ten have the shop even if ``shop`` does not ask for it."""
+def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool | None = None) -> Scenario:
+    """Return the scenario of a seed. Unless ``shop`` decides, three of ten have the shop."""
     chance = random.Random(f"scenario {seed}")
     nodes = chance.choice([1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
     seconds = chance.choice([2.0, 4.0, 6.0])
@@ -260,7 +260,9 @@ def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool = False) 
         small_cache=poisoned and poisons.random() < 0.5,
         damaged=nodes > 2 and apart.random() < 0.5,
     )
-    return _with_shop(scenario) if shop or random.Random(f"shop {seed}").random() < 0.3 else scenario
+    if shop is None:
+        shop = random.Random(f"shop {seed}").random() < 0.3
+    return _with_shop(scenario) if shop else scenario
 
 
 def _with_shop(scenario: Scenario) -> Scenario:

@@ -167,7 +167,13 @@ def test_whole_nodes_that_are_far_apart_elect_one_leader_and_keep_it(millisecond
     """They find out by themselves how far they are apart, once all of them speak the protocol for it."""
     one_way = milliseconds / 2000
     scenario = replace(
-        make(11), nodes=3, seconds=10.0, delay=(0.95 * one_way, 1.05 * one_way), faults=(), timeout=5.0, clients=2
+        make(11, shop=False),
+        nodes=3,
+        seconds=10.0,
+        delay=(0.95 * one_way, 1.05 * one_way),
+        faults=(),
+        timeout=5.0,
+        clients=2,
     )
     report = run(replace(scenario, reluctant=False, sync=0.0))
     assert report.violation is None

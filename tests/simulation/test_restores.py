@@ -72,7 +72,7 @@ def test_a_fault_of_restores_or_of_the_archive_is_found(fault: Callable[[], Any]
 
 def test_a_restore_takes_away_what_came_after_its_backup_and_gives_back_what_was_there() -> None:
     """Without any fault: backups and restores alone, all of them are done, and a moment is had from the archive."""
-    scenario = replace(make(3087), nodes=3, archive=True, damaged=False, spares=0, log_entries=10_000)
+    scenario = replace(make(3087, shop=False), nodes=3, archive=True, damaged=False, spares=0, log_entries=10_000)
     faults = [fault for fault in scenario.faults if fault.kind in ("back_up", "restore")]
     report = run(replace(scenario, faults=tuple(faults)))
     assert report.violation is None
