@@ -42,9 +42,8 @@ assert Client().get(picture).getvalue() == b"a picture"
 END = "all commands have run"
 
 
-def on_three_nodes(site: Project, *commands: list[str]) -> None:
+def on_three_nodes(site: Project, port: int, *commands: list[str]) -> None:
     """Start a cluster, run the commands on it, and stop it."""
-    port = free_range(12)
     words = ["runcluster", "--noreload", f"--port={port}", f"--raft-port={port + 3}"]
     words += [f"--run={shlex.join(each)}" for each in (*commands, ["shell", "-v0", "-c", f"print({END!r})"])]
     with subprocess.Popen(
@@ -99,10 +98,11 @@ def main() -> None:
         ours = [block("moving.md", word) for word in ("isolation_level", '["postgresql"]', "WAGTAILSEARCH")]
         ours.append(block("files.md", "MEDIA_URL"))
         site.use("arriving", *ours, f"DATABASES['postgresql'].update({old})")
+        port = free_range(12)
         arrive = [command("moving.md", "migrate"), [*command("moving.md", "copy"), "--yes"], ["update_index"]]
-        on_three_nodes(site, *arrive, ["shell", "-v0", "-c", VISIT], ["raft", "verify"])
+        on_three_nodes(site, port, *arrive, ["shell", "-v0", "-c", VISIT], ["raft", "verify"])
         site.use("leaving", *ours, f"DATABASES['postgresql'].update({new})")
-        on_three_nodes(site, [*command("outgrowing.md", "copy"), "--yes"])
+        on_three_nodes(site, port, [*command("outgrowing.md", "copy"), "--yes"])
 
         urls.write_text(original)
         site.use("new", f"{on_postgresql}{new}")
