@@ -103,10 +103,11 @@ class SpaceStatus(TypedDict, total=False):
 
 
 class ReleaseStatus(TypedDict):
-    """A release of the project. ``id`` is a hash of its files, and ``number`` rises with each finished deploy."""
+    """A machine's release ``id``, and the ``number`` and id of the last deploy that had ``finished`` on a majority."""
 
     id: str
     number: int
+    finished: str
 
 
 class MemberMeasures(TypedDict):

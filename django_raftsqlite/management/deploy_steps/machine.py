@@ -62,13 +62,15 @@ class Machine:
         self._accidents = Accidents(release, self._state, name)
         self._service = Service(self._plan, self._manage, release.certificate)
 
-    def prepare(self, number: str, *flags: str) -> None:
+    def prepare(self, number: str, finished: str, *flags: str) -> None:
         """Check the release, install its requirements beside the present ones, and print its id and the state.
 
-        ``number`` is that of the site's latest deploy, and ``flags`` are those of ``deploy.sh`` that skip a check.
+        The site's last finished deploy had that ``number``, and the id ``finished``. ``flags`` skip checks.
         """
         self._adopt_first_installation()
-        self._state.update(number=int(number), flags=flags, id=self._release.identity(), disturbed="")
+        self._state.update(
+            number=int(number), finished=finished, flags=flags, id=self._release.identity(), disturbed=""
+        )
         if not self._state["undo"] or "secrets" not in self._state:
             self._state["secrets"] = self._release.secrets(installed=True)
         self._accidents.check_unit()
@@ -165,10 +167,10 @@ class Machine:
         with self._or_roll_back():
             self._install(self._files.changes(self._release.wanted()))
 
-    def commit(self, number: str) -> None:
+    def commit(self, number: str, finished: str) -> None:
         """Close the journal, now that all machines work. A higher ``number`` stops those that missed the deploy."""
         state, marker = self._state, self._release.marker
-        state["number"] = int(number)
+        state.update(number=int(number), finished=finished)
         previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
         self._files.apply({marker: wanted[marker]})
         old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}

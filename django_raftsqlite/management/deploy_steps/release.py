@@ -68,7 +68,7 @@ class Release:
             self.environment: File(variables.encode(), 0o600),
             self.unit: File(text_of(self.staged_unit).encode(errors="surrogateescape")),
             self.manage: File(MANAGE.format(name=self._name).encode(), 0o755),
-            self.marker: File(f"{self._state['number']} {self._state['id']}\n".encode()),
+            self.marker: File("{number} {id} {finished}\n".format_map(self._state).encode()),
         }
 
     def identity(self) -> str:

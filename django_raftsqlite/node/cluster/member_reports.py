@@ -149,8 +149,9 @@ def _checked(message: Message) -> MemberReport:
         raise ValueError("a state must be an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
         raise ValueError("disk space must be a number of bytes")
-    if (release := message.get("release")) and (type(release.get("id")), type(release.get("number"))) != (str, int):
-        raise ValueError("a release must be an id and a number")
+    release = message.get("release")
+    if release and [type(release.get(key)) for key in ("number", "id", "finished")] != [int, str, str]:
+        raise ValueError("a release must be a number and two ids")
     report = cast("MemberReport", message)
     blocked_entry_in(report)
     return report

@@ -14,8 +14,8 @@ RELEASE_FILE = "RAFT_RELEASE_FILE"
 def installed_release() -> ReleaseStatus | None:
     """Return this machine's release, or None if it has no readable release file."""
     try:
-        number, digest = Path(os.environ[RELEASE_FILE]).read_text().split()
-        return {"number": int(number), "id": digest}
+        number, digest, finished = Path(os.environ[RELEASE_FILE]).read_text().split()
+        return {"number": int(number), "id": digest, "finished": finished}
     except (KeyError, OSError, ValueError):
         return None
 
@@ -24,4 +24,5 @@ def is_outdated(release: ReleaseStatus | None, status: NodeStatus) -> bool:
     """Return whether a later deploy has given other code to the reachable members."""
     known = [found for each in status["members"] if each["reachable"] and (found := each.get("release"))]
     newest = max((each["number"] for each in known), default=0)
-    return release is not None and release["number"] < newest and {"number": newest, "id": release["id"]} not in known
+    current = {each["finished"] for each in known if each["number"] == newest}
+    return release is not None and release["number"] < newest and release["id"] not in current

@@ -10,13 +10,18 @@ from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
 
 @pytest.fixture
 def obstacle(tmp_path, monkeypatch):
-    """A function that asks one check, given the text of this machine's release and of those that it hears."""
+    """A function that asks one check, given the text of this machine's release and of those that it hears.
+
+    "2 b" is the finished second deploy of b, and "2 b a" a machine that has got b since the second deploy of a.
+    """
     monkeypatch.setenv(RELEASE_FILE, str(tmp_path / "release"))
     check = release_check.ReleaseCheck()
 
     def ask(own, *others):
-        (tmp_path / "release").write_text(own)
-        releases = [{"number": int(each[0]), "id": each[2:]} if each else None for each in others]
+        (tmp_path / "release").write_text(own + own[1:])
+        releases = [
+            {"number": int(each[0]), "id": each[2], "finished": each[-1]} if each else None for each in others
+        ]
         members = [{"reachable": True, "heard": 0.1, "release": each} for each in releases]
         status = {"leader": "other" if others else None, "ready": bool(others), "members": members}
         monkeypatch.setattr(release_check, "node_status", lambda _alias: status)
@@ -27,7 +32,7 @@ def obstacle(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "releases",
-    [("1 a", "1 trial"), ("1 a", "2 a"), ("1 a", "2 a", "2 trial"), ("2 b", "1 a"), ("", "2 b"), ("1 a", "")],
+    [("1 a", "1 b a"), ("1 a", "2 a"), ("1 a", "2 b a", "1 a"), ("2 b", "1 a"), ("", "2 b"), ("1 a", "")],
 )
 def test_a_machine_serves_unless_a_later_deploy_has_brought_other_code(obstacle, releases):
     assert obstacle(*releases) is None
@@ -37,6 +42,7 @@ def test_a_machine_that_missed_a_deploy_serves_nothing_until_it_has_the_release(
     assert obstacle("1 a") == release_check.STARTING
     assert "missed a deploy" in obstacle("1 a", "2 b")
     assert "missed a deploy" in obstacle("1 a"), "losing the connection changes nothing"
+    assert "missed a deploy" in obstacle("1 a", "2 c b"), "nor does an unfinished deploy on the others"
     assert obstacle("2 b", "2 b") is None
 
 

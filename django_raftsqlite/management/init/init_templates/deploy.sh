@@ -7,7 +7,7 @@ here=$(dirname "$0") stage=/var/lib/{{name}}-deploy run=$(date +%s).$$ user=${DE
 [ "$user" = root ] || sudo='sudo -n -H'
 ssh='ssh -o ConnectTimeout=20 -o ServerAliveInterval=15'
 all='{{hosts}}'
-hosts='' serving='' idle='' stopped='' new='' prepared='' changed='' flags='' others='' id='' number=0 migrate=first start=start
+hosts='' serving='' idle='' stopped='' new='' prepared='' changed='' flags='' others='' id='' number=0 finished=none migrate=first start=start
 
 die() { echo "deploy.sh: $*" >&2; exit 1; }
 count() { echo $#; }
@@ -20,7 +20,7 @@ copy() { rsync -e "$ssh" --rsync-path="$sudo rsync" --recursive --links --perms 
 # A load balancer needs some seconds to notice that a machine is back. That matters if no third one serves.
 settle() { [ "$(count $serving $idle)" = 1 ] || [ "$(count $serving)" -gt 2 ] || sleep 6; }
 
-# Locks a machine until this script ends, or is silent for a minute. Sets $state, $its_number and $its_id.
+# Locks a machine until this script ends, or is silent for a minute. Sets $state, $its_number, $its_id and $its_finished.
 lock() {
   mkfifo "$work/$1"
   { while [ -d "$work" ] && kill -0 $$ && echo alive; do sleep 1; done | as_root "$1" "
@@ -29,7 +29,7 @@ lock() {
       echo locked \$(cat /etc/{{name}}/release)
       while [ \"\$(timeout 60 head -n 1)\" ]; do :; done"
   } >"$work/$1" 2>"$work/$1.errors" &
-  while read -r state its_number its_id && ! among "$state" 'locked busy'; do :; done <"$work/$1"
+  while read -r state its_number its_id its_finished && ! among "$state" 'locked busy'; do :; done <"$work/$1"
 }
 
 # The owner's patterns, and then the directory of any site, any virtualenv, and private keys.
@@ -98,7 +98,7 @@ for host in $all; do
   elif [ "$state" != locked ]; then
     die "cannot work as $user on $host: $(cat "$work/$host.errors"). If that machine is down, name the others."
   fi
-  [ "${its_number:-0}" -le "$number" ] || number=$its_number
+  [ "${its_number:-0}" -le "$number" ] || number=$its_number finished=$its_finished
 done
 
 # Nothing that runs is changed until every machine has the files, and has installed the requirements beside the old ones.
@@ -108,7 +108,7 @@ for host in $hosts; do
   copy --exclude-from="$work/shared/exclude" ./ "$remote/project"
   copy "$here/$(echo "$host" | tr : -)/" "$remote/own"
   copy "$work/shared/" "$remote/shared"
-  found=$(step "$host" prepare "$number" $flags)
+  found=$(step "$host" prepare "$number" "$finished" $flags)
   set -- $(echo "$found" | tail -n 1)
   [ "${id:=$1}" = "$1" ] || die "$host would get another release than$prepared. Either files have changed here meanwhile,
 or a machine has missed a change of the variables, and needs a checkout that has $here/environment."
@@ -127,7 +127,7 @@ same=$hosts different=''
 for each in $others; do if [ "$each" = "$id" ]; then same="$same $each"; else different=$each; fi; done
 [ -z "$different" ] || same=$hosts
 if [ $((2 * $(count $same))) -gt "$(count $all)" ]; then
-  number=$((number + 1))
+  number=$((number + 1)) finished=$id
 elif [ -n "$different" ]; then
   echo "This is release $id, but other machines keep $different, which has other files or variables."
 fi
@@ -164,7 +164,7 @@ for host in $stopped; do
 done
 
 changed='' failed=''
-for host in $hosts; do step "$host" commit "$number" || failed="$failed $host"; done
+for host in $hosts; do step "$host" commit "$number" "$finished" || failed="$failed $host"; done
 [ -z "$failed" ] || die "the release could not be recorded on$failed. Deploy again."
 
 if [ $migrate = last ] && [ -z "$named" ]; then
