@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -144,6 +145,7 @@ class LeaderClient:
         self._barrier_number = int(monotonic() * 1_000_000)
         self._barrier_session = 0
         self._resent = 0.0
+        self._early: list[tuple[str, Message]] = []
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.leader = Leader(
@@ -297,11 +299,20 @@ class LeaderClient:
                 self._claim = None
             self._resend()
             self._to_leader({"type": "node.told"})
+        early, self._early = self._early, []
+        for peer, message in early:
+            with suppress(KeyError, TypeError, ValueError):  # a malformed message must not cost the others
+                self._handlers[message["type"]](peer, message)
         self.leader.dispatch()
 
     def on_message(self, peer: str, message: Message) -> None:
         """Handle a member's message. Raises KeyError, TypeError or ValueError if the message is malformed."""
-        self._handlers[message["type"]](peer, message)
+        handle = self._handlers[message["type"]]
+        if "term" in message and self._view.role != "leader" and self._raft.view.role == "leader":
+            # This member was elected in the present round of the loop, and the sender would not send this again.
+            self._early.append((peer, message))
+        else:
+            handle(peer, message)
 
     def on_events(self) -> None:
         """As the leader, propose the queued writes. Call this after the loop has handled all pending events.

@@ -1196,3 +1196,15 @@ def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already(
     cluster.deliver()
     assert new.wait(0).reason == "full"
     assert [(b"new" in entry, b"resent" in entry) for entry in cluster.log] == [(False, True)]
+
+
+def test_a_claim_that_arrives_before_the_new_leader_is_told_of_its_election_is_served() -> None:
+    cluster = Cluster()
+    turn = cluster.take("n2", "INSERT")
+    cluster.leader, cluster.term = "n1", 1
+    cluster.ports["n1"].view = cluster.view_of("n1")
+    cluster.cores["n2"].on_view(cluster.view_of("n2"))
+    cluster.deliver()
+    cluster.refresh()
+    cluster.let_pass(1.0)
+    assert isinstance(turn.wait(0), int)
