@@ -103,7 +103,7 @@ class SpaceStatus(TypedDict, total=False):
 
 
 class ReleaseStatus(TypedDict):
-    """A machine's release ``id``, and the ``number`` and id of the last deploy that had ``finished`` on a majority."""
+    """A machine's release ``id``, and the ``number`` and id of the last deploy that ``finished`` on a majority."""
 
     id: str
     number: int

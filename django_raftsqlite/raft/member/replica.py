@@ -328,6 +328,11 @@ class Replica:
             return  # The sender is not a member, or has another disk, so the reply does not count.
         if kind == "response_vote" and (peer not in self.members.voters or self._elections.lacks_entries):
             return
+        self._answer(peer, kind, message)
+
+    def _answer(self, peer: str, kind: str, message: Message) -> None:
+        """Handle a message that counts, so that the replies name it."""
+        outbox = self._outbox
         outbox.answering = message.get("seq")
         outbox.quiet = message.get("quiet", False)
         try:
