@@ -384,7 +384,8 @@ PROTECTIONS = (
         "nobody reads a suspect file, nor one that was replaced",
         "stale `leader` reads",
         switches.read_while_suspect,
-        seeds=10,
+        seeds=40,
+        needs="foreign",
     ),
     Protection(
         "reads after a power failure",
