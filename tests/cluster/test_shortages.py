@@ -114,8 +114,8 @@ def test_a_host_at_its_limit_of_memory_refuses_processes_instead_of_hanging(tmp_
         eventually(lambda: attach_node(config), "the host runs").close()  # its thread leaves a stack for reuse
         limits = resource.getrlimit(resource.RLIMIT_AS)
         resource.prlimit(host.pid, resource.RLIMIT_AS, (1, limits[1]))
-        with pytest.raises(HostLost, match="threads or memory"):
-            attach_node(config)
+        with pytest.raises(HostLost, match=r"threads or memory|has ended"):  # even the explanation needs memory
+            AttachedNode(config, wire.connect(config.folder, config.timeout))
         resource.prlimit(host.pid, resource.RLIMIT_AS, limits)
         write(stack.enter_context(attached(config)), "CREATE TABLE t (x)", timeout=60.0)
 
