@@ -42,4 +42,6 @@ def test_only_databases_with_the_projects_tables_are_migrated(
     command._colour = False
     with override_settings(**settings):
         programs = command._afterwards(node, ALIASES, [])
-    assert [each.arguments[1:4] for each in programs] == [("migrate", "--database", alias) for alias in migrated]
+    assert [each.arguments[1:5] for each in programs] == [
+        ("migrate", "--no-color", "--database", alias) for alias in migrated
+    ]
