@@ -18,6 +18,7 @@ from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLoc
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import PUBLISH, Holder, merged
+from ..sqlite.text import shortened
 from .freshness import expire_barriers
 from .pinning import Pins, reservation
 from .reading import Readers
@@ -189,7 +190,7 @@ class CooperativeTransaction(Transaction):
             os.getpid(),
             *self._thread,
             time.time() - (monotonic() - self._began),
-            " ".join(self._latest[:500].split())[:200],
+            shortened(self._latest),
         )
 
     def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:

@@ -6,6 +6,7 @@ import threading
 from contextlib import suppress
 
 from ..common.clock import monotonic
+from ..common.shortages import start_thread
 from ..exceptions import Error, LeaseTimeout, TransactionConflict
 from ..node.api import Ended, Node
 from ..sqlite.errors import StatementError
@@ -31,7 +32,7 @@ class RowClaim:
         self._over = threading.Event()
         self._released = False
         self._thread = threading.Thread(target=self._keep, name="raftsqlite-row-locks", daemon=True)
-        self._thread.start()
+        start_thread(self._thread)
         node.before_close.append(self.close)
 
     def close(self, *, released: bool = False) -> None:

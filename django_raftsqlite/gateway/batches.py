@@ -445,7 +445,7 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[thr
 
     Yield an event that is set when the time runs out. ``by`` names the cause in the transaction's error message.
     """
-    transaction = connection._executor.transaction
+    transaction = connection.transaction
     assert transaction is not None
     done, late = threading.Event(), threading.Event()
 

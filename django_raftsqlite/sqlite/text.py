@@ -188,6 +188,11 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def shortened(sql: str) -> str:
+    """Return the beginning of a statement on one line, for display."""
+    return " ".join(sql[:500].split())[:200]
+
+
 def is_blank(sql: str) -> bool:
     """Return whether the text has only white space, comments and semicolons."""
     return all(token.text == ";" for token in tokens(sql))

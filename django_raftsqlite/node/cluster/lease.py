@@ -11,6 +11,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
+from ...sqlite.text import shortened
 from ..api import MAX_PAUSE_SECONDS, NOBODY, UNLIMITED, Allowance, Author, Ended, Urgency
 from ..messages import Host
 from ..threads import Applied, Latch
@@ -152,7 +153,7 @@ class Turn(Latch[int | TurnDenied]):
     @property
     def latest(self) -> str:
         """The statement that the transaction ran last, or is about to run first, shortened for display."""
-        return " ".join(self.last[:500].split())[:200]
+        return shortened(self.last)
 
     def __str__(self) -> str:
         return f"{self.who}, for {monotonic() - self.began:.1f} s: {self.what}"
