@@ -13,6 +13,7 @@ from typing import Any
 import apsw
 
 from ..common.clock import monotonic
+from ..common.shortages import log_shortage
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
@@ -167,7 +168,11 @@ class CooperativeTransaction(Transaction):
             if locks or blocked or self._claim:
                 holder = self._holder(session, locks or [], blocked)
                 writes.append((PUBLISH, (self._id, holder.encoded())))
-                self._claim = self._claim or RowClaim(self._node, self._id)
+                try:
+                    self._claim = self._claim or RowClaim(self._node, self._id)
+                except RuntimeError as error:
+                    log_shortage("a row lock", error)
+                    return False
             # A transaction that takes locks forgets its reads next, so even an empty COMMIT must confirm their base.
             if (writes or locks is not None) and not self._commit_instead(session, writes):
                 return False

@@ -6,7 +6,7 @@ import threading
 from contextlib import suppress
 
 from ..common.clock import monotonic
-from ..common.shortages import start_thread
+from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, LeaseTimeout, TransactionConflict
 from ..node.api import Ended, Node
 from ..sqlite.errors import StatementError
@@ -66,6 +66,7 @@ class RowClaim:
             if monotonic() >= deadline:
                 raise still_locked(describe(holders, others[0]))
 
+    @outlives_shortages
     def _keep(self) -> None:
         pause = RENEW_SECONDS
         with suppress(Ended):
@@ -79,7 +80,7 @@ class RowClaim:
             self._node.request_lock(claim_request(action, self._transaction), timeout=timeout)
         except Ended:
             raise
-        except (Error, StatementError, OSError, MemoryError):
+        except (Error, StatementError, OSError):
             return False
         return True
 

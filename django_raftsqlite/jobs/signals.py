@@ -9,6 +9,7 @@ import threading
 import time
 from types import FrameType
 
+from ..common.shortages import outlives_shortages
 from ..management.processes.service import StopSignals
 
 STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
@@ -71,8 +72,9 @@ class WorkerSignals(StopSignals):
 def _nudge(received: socket.socket) -> None:
     """Read the numbers of the signals that come, until the other end is closed."""
     main, count = threading.main_thread().ident or 0, 0
+    receive = outlives_shortages(received.recv)
     with received:
-        while number := received.recv(1):
+        while number := receive(1):
             count += number[0] in STOPPING
             if count == 2:
                 time.sleep(NUDGE_AFTER_SECONDS)

@@ -41,8 +41,12 @@ def _exit(_number: int, _frame: FrameType | None) -> None:
 
 
 def _watch_parent() -> None:
-    while os.read(0, 1024):
-        pass
+    while True:
+        try:
+            if not os.read(0, 1024):
+                break
+        except MemoryError:
+            time.sleep(0.2)
     os.kill(os.getpid(), signal.SIGINT)
     time.sleep(GRACE_SECONDS)
     os._exit(1)

@@ -23,6 +23,7 @@ from django.core.exceptions import SuspiciousFileOperation
 from django.db import DatabaseError, DataError, IntegrityError, OperationalError
 
 from ..common.clock import monotonic
+from ..common.shortages import start_thread
 from ..errors import CommitOutcomeUnknown, Unavailable
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
@@ -324,7 +325,8 @@ class Store:
         if monotonic() >= self.database.next_sweep:
             self.database.next_sweep = monotonic() + SWEEP_INTERVAL_SECONDS
             if self._rows("SELECT 1 FROM raftsqlite_files WHERE expires <= ? LIMIT 1", time.time()):
-                threading.Thread(target=self._sweep_quietly, name="raftsqlite-sweep", daemon=True).start()
+                with suppress(RuntimeError):  # without a thread, the files stay until the next sweep
+                    start_thread(threading.Thread(target=self._sweep_quietly, name="raftsqlite-sweep", daemon=True))
 
     def _sweep_quietly(self) -> None:
         try:

@@ -18,6 +18,7 @@ from django_raftsqlite.node.process import ProcessNode
 from tests.support.nameserver import NameServer
 from tests.support.nodes import Cluster, eventually, read, write
 from tests.support.ports import free_ports
+from tests.support.shortages import fails_once
 
 NAME = "_raft._tcp.example.org"
 
@@ -181,3 +182,10 @@ def test_a_name_server_that_does_not_answer_keeps_no_node_from_stopping(sought: 
     eventually(lambda: server.questions, "it asks")
     node.close()
     assert node.closed
+
+
+def test_members_are_looked_up_again_after_a_lack_of_memory(sought, server):
+    server.tell(sought.peers[:2])
+    with fails_once(type(sought.configs[0].discovery), "look", MemoryError(), thread="raftsqlite look-ups"):
+        first = sought.begin(0)
+    problem(first, "names 2 of the 3")

@@ -25,6 +25,7 @@ from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.registry import close_node
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
+from tests.support.shortages import fails_once
 
 from . import test_aborts
 from .test_aborts import Poison
@@ -407,3 +408,14 @@ def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatc
     assert content(path) == [(1, "before")]
     assert state_at(trio, place, Target(index=end), path).digest == status["digest"]
     assert content(path) == read(trio.nodes[0], "SELECT id, x FROM t ORDER BY id") == [(1, "before"), (3, "after")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["_tick", "_opened"], ids=["loop thread", "archive thread"])
+def test_the_log_is_archived_again_after_a_lack_of_memory(trio, step):
+    host = trio.host(trio.leader())
+    host._backends.reopener._pause = 0.0
+    with fails_once(host._archiver, step, MemoryError()):
+        write(trio.nodes[trio.follower()], "INSERT INTO t (x) VALUES (1)")
+    write(trio.nodes[trio.leader()], "INSERT INTO t (x) VALUES (2)")
+    archived(trio)

@@ -169,11 +169,13 @@ class Archiver:
         return Hold(index, self._config.hold)
 
     def tick(self, view: RaftView) -> None:
-        """Do the archiving that is due. Call often. Never raises: consensus must not depend on the archive."""
+        """Do the archiving that is due. Raises only MemoryError: consensus must not depend on the archive."""
         if self._broken:
             return
         try:
             self._tick(view)
+        except MemoryError:
+            raise  # the node is then reopened
         except Exception as error:
             self._broken = True
             self.problem = f"the log is no longer being archived: {error!r}"

@@ -100,11 +100,13 @@ class Upkeep:
         self._target.close()
 
     def tick(self, view: RaftView) -> None:
-        """Advance truncation and snapshots. Call often. Never raises: consensus must not depend on this work."""
+        """Advance truncation and snapshots. Raises only MemoryError: consensus must not depend on this work."""
         if self._broken:
             return
         try:
             self._tick(view)
+        except MemoryError:
+            raise  # the node is then reopened
         except Exception:
             self._broken = True
             logger.exception("the Raft log is no longer being truncated, and no copies of the database are sent")

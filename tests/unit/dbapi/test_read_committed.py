@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import transaction
+from django_raftsqlite.dbapi import row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.gateway.batches import sender
@@ -21,6 +21,7 @@ from django_raftsqlite.sqlite.sql.selects import locking_options
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
+from tests.support.shortages import NO_THREAD, fails_once
 
 SCHEMA = """
 BEGIN;
@@ -391,3 +392,22 @@ def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(
     assert waiter.result().rowcount == 1
     with pytest.raises(Ended):
         holder.commit()
+
+
+def test_a_waiter_without_a_thread_for_its_claim_tries_again(site):
+    holder = site.begin(FIRST)
+    with fails_once(row_claim, "start_thread", NO_THREAD):
+        waiter = site.start(site.connect().execute, FIRST)
+    holder.commit()
+    waiter.result(scaled(10))
+    assert site.rows("SELECT n FROM item WHERE id = 1") == [(2,)]
+
+
+@pytest.mark.parametrize("error", [MemoryError(), NO_THREAD], ids=repr)
+def test_row_locks_are_renewed_again_after_a_shortage(site, monkeypatch, error):
+    monkeypatch.setattr(row_claim, "RENEW_SECONDS", 0.05)
+    holder = site.begin(FIRST)
+    for _ in range(2):
+        with fails_once(site.node, "request_lock", error, thread="raftsqlite-row-locks"):
+            assert site.holders()
+    holder.commit()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import queue
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,8 @@ from django.utils.autoreload import file_changed
 from django_raftsqlite.management.local import reloading
 from django_raftsqlite.management.local.reloading import FileWatch
 from tests.support.deadlines import scaled
+from tests.support.nodes import eventually
+from tests.support.shortages import fails_once
 
 DEADLINE = scaled(30.0)
 
@@ -92,3 +96,17 @@ def test_the_projects_own_applications_are_watched_and_libraries_are_not(monkeyp
     assert {"shop", "ledger"} <= folders
     assert "admin" not in folders
     assert any(folder.match("shop/templates") for folder in made.directory_globs)
+
+
+def test_files_are_watched_again_after_a_lack_of_memory(watch, tmp_path):
+    made, noticed = watch()
+    times = itertools.count(1000)
+    with fails_once(made, "snapshot_files", MemoryError()):
+        touch(tmp_path / "views.py", next(times))
+
+    def is_noticed():
+        touch(tmp_path / "views.py", next(times))
+        with suppress(queue.Empty):
+            return noticed.get(timeout=0.3)
+
+    assert eventually(is_noticed, "a change is noticed") == tmp_path / "views.py"

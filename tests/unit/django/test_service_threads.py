@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
+import signal
+import socket
 from contextlib import closing
 from logging.handlers import BufferingHandler
 from unittest import mock
@@ -17,6 +20,10 @@ from django_raftsqlite.common.clock import monotonic
 from django_raftsqlite.common.logs import Delivery
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway.relay import Relay
+from django_raftsqlite.http import addresses
+from django_raftsqlite.jobs import signals
+from django_raftsqlite.management import guard
+from django_raftsqlite.management.local.supervisor import _Watch
 from django_raftsqlite.status import node_of
 from django_raftsqlite.web import serving
 from tests.support.deadlines import scaled
@@ -83,3 +90,34 @@ def test_a_log_record_without_a_thread_is_delivered_with_the_next_one():
         delivery.put(handler, record)
         delivery.close(scaled(10))
         assert handler.buffer == [record, record]
+
+
+def test_the_address_of_the_http_api_is_published_again(monkeypatch):
+    tell = mock.Mock(side_effect=itertools.chain([MemoryError], itertools.repeat(None)))
+    monkeypatch.setattr(addresses, "_tell", tell)
+    with addresses.advertising(node_of("default").config, None):
+        eventually(lambda: tell.call_count > 1, "the address is published")
+
+
+def test_runcluster_polls_its_nodes_again():
+    watch = _Watch(["n0"], mock.Mock(side_effect=itertools.chain([MemoryError], itertools.repeat("report"))), 0.01)
+    watch.start()
+    assert eventually(watch.reports, "the node is polled") == {"n0": "report"}
+    watch.stop()
+
+
+def test_a_guarded_child_still_ends_with_its_parent(monkeypatch):
+    system = mock.Mock(**{"read.side_effect": [MemoryError, b""]})
+    monkeypatch.setattr(guard, "os", system)
+    monkeypatch.setattr(guard, "GRACE_SECONDS", 0)
+    guard._watch_parent()
+    assert system.read.call_count == 2
+    system.kill.assert_called_once_with(system.getpid(), signal.SIGINT)
+
+
+def test_a_workers_signals_are_still_counted():
+    received, stop = mock.MagicMock(socket.socket), bytes([signal.SIGTERM])
+    received.recv = mock.Mock(side_effect=[stop, MemoryError, stop, b""], __qualname__="recv")
+    with mock.patch.object(signal, "pthread_kill") as interrupt:
+        signals._nudge(received)
+    interrupt.assert_called_once()

@@ -36,6 +36,7 @@ from django_raftsqlite.storage.store import ABANDONED_AFTER_SECONDS, CHUNK
 from django_raftsqlite.validation import check_settings
 from tests.support.forks import in_child
 from tests.support.nodes import eventually
+from tests.support.shortages import without_threads
 
 ALIAS = "uploads"
 DATA = random.Random(1).randbytes(3 * CHUNK + 17)
@@ -434,6 +435,15 @@ def test_expired_files_go_without_a_command_and_a_few_chunks_at_a_time(storage, 
     storage.exists("anything")
     eventually(lambda: left[-1] == 0, "the chunks are gone")
     assert (left, rows(storage)) == ([20, 20, 12, 4, 0], (0, 0))
+
+
+def test_files_are_found_although_there_is_no_thread_for_the_sweep(storage):
+    storage.keep_deleted = 0
+    storage.delete(storage.save("a", ContentFile(b"a")))
+    storage.save("b", ContentFile(b"b"))
+    storage.store.database.next_sweep = 0
+    with without_threads():
+        assert storage.exists("b")
 
 
 # ---- settings
