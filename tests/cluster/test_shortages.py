@@ -159,6 +159,7 @@ def test_a_refused_write_counts_as_not_sent_only_if_it_never_was(trio, monkeypat
         "_applier.put",
         "_driver._replica.receive",
         "_driver._replica.tick",
+        "_driver._replica._raft._on_commit",
         "_driver._thread._selector.select",
         "_schedule_tick",
         "_upkeep._tick",

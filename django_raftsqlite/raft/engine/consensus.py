@@ -675,6 +675,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
     def _SyncObj__doApplyCommand(self, index: int, term: int, command: bytes) -> None:  # noqa: N802, RUF100
         try:
             self._on_commit(index, term, payload_of(command))
+        except MemoryError:
+            raise  # the member fails, and its node is reopened
         except Exception as error:
             self.apply_fault = f"log entry {index} could not be delivered: {error!r}"
             logger.exception("log entry %d could not be delivered, so delivery has stopped", index)
