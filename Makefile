@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -128,6 +128,9 @@ bench-memory: $(INSTALLED)  ## Resident memory of three nodes over OPERATIONS=20
 
 bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to one member, with and without a priority.
 	$(BIN)/python -m benchmarks.distance
+
+bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent.
+	$(BIN)/python -m benchmarks.failover
 
 bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower.
 	$(BIN)/python -m benchmarks.round_trips
