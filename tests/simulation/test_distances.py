@@ -163,11 +163,12 @@ def test_a_leader_is_replaced_within_a_bounded_number_of_round_trips(tmp_path: P
 
 
 @pytest.mark.parametrize("milliseconds", [1, 50, 150])
-def test_whole_nodes_that_are_far_apart_elect_one_leader_and_keep_it(milliseconds: int) -> None:
+@pytest.mark.parametrize("shop", [False, True], ids=["counters", "row locks"])
+def test_whole_nodes_that_are_far_apart_elect_one_leader_and_keep_it(milliseconds: int, shop: bool) -> None:
     """They find out by themselves how far they are apart, once all of them speak the protocol for it."""
     one_way = milliseconds / 2000
     scenario = replace(
-        make(11, shop=False),
+        make(11, shop=shop),
         nodes=3,
         seconds=10.0,
         delay=(0.95 * one_way, 1.05 * one_way),
@@ -179,4 +180,5 @@ def test_whole_nodes_that_are_far_apart_elect_one_leader_and_keep_it(millisecond
     assert report.violation is None
     print(f"{milliseconds} ms: {report.done} writes, {report.elections} elections")
     assert report.elections == 1
-    assert report.done > 20 and report.unknown == 0
+    assert report.read_committed > 10 if shop else report.done > 20  # shoppers pause, and seldom touch a counter
+    assert report.unknown == 0
