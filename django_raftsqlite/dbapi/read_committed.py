@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +14,7 @@ from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import IS_PUBLISHED, LOCKED, merged
 from .cooperative import CooperativeTransaction
 from .pinning import Pins
+from .row_claim import RETRY_SECONDS
 from .script import Script, Step
 from .transaction import savepoint_statement
 
@@ -50,13 +52,16 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
         latest = self._latest_deadline(deadline)
         while True:
+            halfway = (monotonic() + deadline) / 2
             try:
                 return super()._begin(deadline, nowait=nowait and not self.takes_locks)
             except (LeaseTimeout, Unavailable) as error:
                 # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
-                down = isinstance(error, Unavailable) and error.reason != "too slow"
+                # So is one that ends early, because the node has long been without a working leader.
+                down = isinstance(error, Unavailable) and (error.reason != "too slow" or monotonic() < halfway)
                 if down or nowait or not self._timeout or monotonic() >= latest:
                     raise
+                time.sleep(RETRY_SECONDS)
                 deadline = min(monotonic() + self._timeout, latest)
 
     def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:

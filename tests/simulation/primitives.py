@@ -226,6 +226,7 @@ class _Time:
         self._world = world
 
     def monotonic(self) -> float:
+        self._world.count_clock_reading()
         process = self._world.process
         return self._world.now if process is None else process.monotonic()
 

@@ -6,11 +6,13 @@ import hashlib
 import heapq
 import itertools
 import random
+import traceback
 from collections.abc import Callable
 from typing import Any
 
 import greenlet
 
+MOST_CLOCK_READINGS = 100_000
 MOST_EVENTS = 3_000_000
 """The maximum number of events in one run. More events mean that a task loops without letting time pass."""
 
@@ -125,6 +127,7 @@ class World:
         self.now = 1000.0
         self.task: Task | None = None
         self.events = 0
+        self._clock_readings = 0
         self.identifiers = itertools.count(1000)  # of processes and threads
         self.trace: list[str] | None = [] if keep_trace else None
         self.recent: list[str] = []
@@ -156,6 +159,13 @@ class World:
         """The SHA-256 of the trace so far."""
         return self._digest.hexdigest()
 
+    def count_clock_reading(self) -> None:
+        """Fail a task that polls the clock without waiting, because virtual time would never pass for it."""
+        self._clock_readings += 1
+        if self._clock_readings == MOST_CLOCK_READINGS:
+            self.failure = Violation("a thread is in a busy loop:\n" + "".join(traceback.format_stack(limit=12)))
+            raise self.failure
+
     # Events
 
     def at(self, moment: float, event: Callable[[], None]) -> None:
@@ -184,6 +194,7 @@ class World:
             moment, _, event = heapq.heappop(heap)
             self.now = max(self.now, moment)
             self.events += 1
+            self._clock_readings = 0
             if self.events > MOST_EVENTS:
                 raise Violation(f"more than {MOST_EVENTS} events: something turns in circles")
             event()

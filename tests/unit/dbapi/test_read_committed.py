@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import row_claim, transaction
+from django_raftsqlite.dbapi import read_committed, row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.gateway.batches import sender
@@ -208,18 +208,20 @@ def test_a_reference_waits_for_the_deletion_of_many_rows(site):
     assert isinstance(waiter.exception(), IntegrityError)
 
 
-@pytest.mark.parametrize("reason", ["too slow", "no quorum"])
-def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, monkeypatch, reason):
+@pytest.mark.parametrize(("reason", "waited"), [("too slow", True), ("too slow", False), ("no quorum", True)])
+def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, monkeypatch, reason, waited):
     holder, begin = site.begin(FIRST), site.node.begin
 
     def time_out(*arguments, **options):
         monkeypatch.setattr(site.node, "begin", begin)
+        now = read_committed.monotonic() + waited * options["timeout"]
+        monkeypatch.setattr(read_committed, "monotonic", lambda: now)
         raise Unavailable("the write lease was not granted", reason)
 
     monkeypatch.setattr(site.node, "begin", time_out)
     with suppress(Unavailable):
         holder.commit()
-    assert site.rows("SELECT n FROM item WHERE id = 1") == [(reason == "too slow",)]
+    assert site.rows("SELECT n FROM item WHERE id = 1") == [(reason == "too slow" and waited,)]
 
 
 def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
