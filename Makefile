@@ -46,12 +46,13 @@ test-slow: $(INSTALLED)  ## All the others, JOBS=3 files at a time: real process
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)
 
+# The simulation replaces its process's clock, so it must run before the unit tests that leave a node open.
 # Naming the files includes those that no test imports, and leaves out the older releases that tests run.
 SOURCES = $$(find django_raftsqlite -name "*.py")
 
 coverage: $(INSTALLED) $(WITH)coverage  ## The lines and branches that no test reaches, in any process: TESTS=tests/unit/raft JOBS=2.
 	rm -rf .cache/coverage
-	RAFTSQLITE_DEADLINE_FACTOR=$${RAFTSQLITE_DEADLINE_FACTOR:-4} $(BIN)/coverage run -m pytest --dist loadfile \
+	RAFTSQLITE_DEADLINE_FACTOR=$${RAFTSQLITE_DEADLINE_FACTOR:-4} $(BIN)/coverage run -m pytest --dist loadfile --no-loadscope-reorder \
 	  -m "$(ORDINARY)" --numprocesses $(or $(JOBS),2) $(TESTS); status=$$?; \
 	  $(BIN)/coverage combine --quiet && $(BIN)/coverage report $(SOURCES) && $(BIN)/coverage html $(SOURCES) && exit $$status
 
