@@ -32,7 +32,7 @@ from ..sql.classify import FOR_UPDATE_SKIP_LOCKED
 from ..sql.selects import MARKER, LockingSelect, parse_locking_select
 from ..sql.table_keys import TableKeys
 from ..text import DDL, names, outer_tokens, quoted, target_table, traits
-from .touched_rows import KeysOf, TouchedRows
+from .touched_rows import KeysOf, Reference, TouchedRows
 
 IS_FREE = "_raftsqlite_is_free"
 """The SQL function of scratch by which SKIP LOCKED leaves rows out."""
@@ -68,7 +68,8 @@ class Locking:
         self._holders = holders
         mine = holders.get(locker.transaction)
         self._admitted = not locker.takes_locks or bool(mine and (mine.held or (mine.wanted and mine.wanted.mode)))
-        self._references: dict[RowLock, None] = {}
+        self._references: list[Reference] = []
+        self._referring: list[RowLock] = []
         self._selected: list[TableKeys] = []
         self.undid_changes = False
 
@@ -88,8 +89,12 @@ class Locking:
         return run(self._connection, statement)
 
     def check_references(self) -> None:
-        """Raise Blocked if another transaction has deleted or locked a row to which the trial wrote a reference."""
-        self._wait_for(self._references)
+        """Raise Blocked if another transaction has deleted or locked a row to which the trial wrote a reference.
+
+        Even a transaction that takes no locks keeps the rows of those writes while it waits.
+        """
+        parents = (each.parent for each in self._references if each.remains(self._connection))
+        self._wait_for(parents, () if self._locker.takes_locks else self._referring)
 
     def is_free(self, number: Any, *key: Any) -> bool:
         """Return whether a row of the running SELECT's table ``number`` can be locked at once."""
@@ -107,8 +112,11 @@ class Locking:
             raise
         locks = touched.locks(deletes=traits(statement.sql).verb == "DELETE")
         if self._holders:
-            self._acquire(locks, new={row.lock for row in touched.rows if row.operation == "INSERT"})
-            self._references |= dict.fromkeys(filter(self._blockers, touched.references()))
+            new = {row.lock for row in touched.rows if row.operation == "INSERT"}
+            self._acquire(locks, new)
+            if references := [each for each in touched.references() if self._blockers(each.parent)]:
+                self._references += references
+                self._referring += [lock for lock in locks if lock not in new]
             if _may_skip_rows(statement.sql):
                 self._wait_for_colliding(statement, set(locks))
         if takes_locks:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -47,6 +47,24 @@ class TouchedRow:
         rekeyed = any(self.changed.intersection(unique.expressions) for unique in self.table.uniques)
         mode = LOCKED | CHANGED | (KEY if rekeyed or self.operation == "DELETE" else 0)
         return RowLock(self.table.name, self.table.identity.key(self.table.identify(self.values)), mode)
+
+
+class Reference(NamedTuple):
+    """A foreign key in the ``columns`` of a written ``row``, with the request for the row to which it refers."""
+
+    parent: RowLock
+    row: TouchedRow
+    columns: list[str]
+
+    def remains(self, connection: apsw.Connection) -> bool:
+        """Return whether later statements have left the reference in place."""
+        table = self.row.table
+        columns = table.identity.expressions + self.columns
+        sql = f"SELECT 1 FROM {quoted(table.name)} WHERE {' AND '.join(f'{column} IS ?' for column in columns)}"
+        try:
+            return bool(connection.execute(sql, table.pick(self.row.values, columns)).get)
+        except apsw.SQLError:  # the transaction has since altered the table
+            return True
 
 
 class TouchedRows:
@@ -150,16 +168,14 @@ class TouchedRows:
             locks += [row.lock, *(RowLock(row.table.name, key, LOCKED | CHANGED) for key in keys)]
         return locks
 
-    def references(self) -> list[RowLock]:
-        """Return the requests for the rows to which the statement wrote a reference."""
-        locks = []
+    def references(self) -> Iterator[Reference]:
+        """Yield the references that the statement wrote."""
         for row in self.rows:
             for name, columns, referenced in row.table.parents:
                 parent = self._keys_of(name)
                 if parent is not None and (row.operation == "INSERT" or not row.changed.isdisjoint(columns)):
-                    keys = self._identify(parent, referenced, row.table.pick(row.values, columns))
-                    locks += [RowLock(name, parent.identity.key(key), KEY) for key in keys]
-        return locks
+                    for key in self._identify(parent, referenced, row.table.pick(row.values, columns)):
+                        yield Reference(RowLock(name, parent.identity.key(key), KEY), row, columns)
 
     def _identify(self, table: TableKeys, columns: list[str], values: Row) -> list[Row]:
         """Return the name of the row that has ``values`` in ``columns``, which default to the primary key."""

@@ -317,6 +317,31 @@ def test_a_commit_that_waits_for_a_parent_is_not_overtaken(site):
     assert [call.exception() for call in calls] == [None, None]
 
 
+def test_a_single_write_keeps_its_row_while_it_waits_for_a_parent(site):
+    holder = site.begin(f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}")
+    calls = [site.start(site.connect().execute, f"UPDATE line SET item = {item}") for item in (2, 3)]
+    holder.commit()
+    assert [call.exception() for call in calls] == [None, None]
+    assert site.rows("SELECT item FROM line") == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("later", "waits"),
+    [
+        (["DELETE FROM line WHERE item = 2"], False),
+        (["UPDATE line SET item = 3 WHERE item = 2"], False),
+        (["UPDATE line SET id = 9 WHERE item = 2"], True),
+        (["SAVEPOINT s", "DELETE FROM line WHERE item = 2", "ROLLBACK TO s"], True),
+    ],
+)
+def test_a_commit_waits_only_for_the_parents_to_which_it_still_refers(site, later, waits):
+    holder = site.begin("DELETE FROM item WHERE id = 2")
+    committing = site.start(site.begin("INSERT INTO line (item) VALUES (2)", *later).commit)
+    assert committing.done() != waits
+    holder.rollback()
+    assert committing.exception() is None
+
+
 def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site):
     holder, other = site.begin(FIRST), site.begin()
     with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
