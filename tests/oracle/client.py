@@ -23,6 +23,8 @@ DEADLOCK = "deadlock"
 LOCKED = "lock not available"
 RETRY = "RETRY"
 """The verb with which a client pauses before it repeats a statement within the same step."""
+RESTART = "restart"
+"""The message that tells a client to repeat the statement that is about to be cancelled."""
 _ORPHANS = " UNION ".join(
     f"SELECT 1 FROM oracle_{table} WHERE product_id > 0 AND product_id NOT IN (SELECT id FROM oracle_product)"
     for table in ("order", "voucher", "product_tags")
@@ -33,6 +35,7 @@ class Imitation(Enum):
     """A documented difference that PostgreSQL's clients can imitate. The value is quoted from the manual."""
 
     RUNS_ANEW = "The whole statement runs again."
+    FREES_UNMATCHED = "frees a row that no longer matches"
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
@@ -177,22 +180,22 @@ class Client:
                 return result
             except (RolledBack, Error) as error:
                 send("ROLLBACK" if alone else "ROLLBACK TO attempt")
-                if not (isinstance(error, RolledBack | IntegrityError) and self._has_waited()):
+                messages = self._take_messages()
+                if RESTART in messages:
+                    self._pause(RETRY)
+                elif not (isinstance(error, RolledBack | IntegrityError) and messages):
                     raise
 
-    def _has_waited(self) -> bool:
+    def _take_messages(self) -> list[str]:
         """Take the messages that arrived during a statement. Each says that the statement was seen waiting."""
-        waited = self._pipe.poll()
-        while self._pipe.poll():
-            self._pipe.recv()
-        return waited
+        return [self._pipe.recv() for _ in iter(self._pipe.poll, False)]
 
     def _pause(self, sql: str) -> None:
         self._pipe.send(self._report(sql))
         self._pipe.recv()
 
     def _report(self, sql: str) -> Report:
-        self._has_waited()
+        self._take_messages()
         answers, self._answers = self._answers, []
         return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
 

@@ -21,7 +21,7 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
-from .client import RETRY, Report, serve
+from .client import RESTART, RETRY, Imitation, Report, serve
 
 CLIENTS = "ABCDE"
 POLL_SECONDS = 0.01
@@ -33,6 +33,7 @@ class Database(ABC):
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._pipes: dict[str, Connection] = {}
+        self.imitations: tuple[Imitation, ...] = ()
         self.reports: dict[str, Report] = {}
 
     def _start_process(self, database: dict[str, Any], clients: str) -> None:
@@ -140,6 +141,8 @@ class Postgresql(Database):
 
     def step(self, client: str, waiting: Sequence[str], victims: Collection[str]) -> dict[str, Report]:
         reports: dict[str, Report] = {}
+        restarts = {Imitation.RUNS_ANEW, Imitation.FREES_UNMATCHED}.issubset(self.imitations)
+        stale = {name for name in waiting if restarts and self.reports[name].verb != "COMMIT"}
         try:
             for name in waiting:
                 self._sessions[name].suspend()
@@ -148,6 +151,10 @@ class Postgresql(Database):
             while running:
                 self._sessions[running].resume()
                 reports |= self._settle([running])
+                if running not in reports and running in stale:  # it has woken, and waits for a second row
+                    stale.remove(running)
+                    self._restart(running)
+                    continue
                 if running not in reports:
                     self._sessions[running].suspend()
                     self._pipes[running].send("waited")
@@ -165,6 +172,12 @@ class Postgresql(Database):
             for name in (*waiting, client):
                 self._sessions[name].resume()
         return dict(sorted(reports.items()))
+
+    def _restart(self, client: str) -> None:
+        self._pipes[client].send(RESTART)
+        self._cancel(client)
+        assert self._pipes[client].recv().verb == RETRY
+        self._pipes[client].send(None)
 
     def _cancel(self, client: str) -> None:
         self._observer.execute("SELECT pg_cancel_backend(%s)", [self._sessions[client].pid])

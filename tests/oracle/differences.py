@@ -35,6 +35,7 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
     sql = step.running[step.client]
     return {
         Imitation.RUNS_ANEW: step.client not in step.reports or bool(step.victims),
+        Imitation.FREES_UNMATCHED: any(name not in step.reports for name in step.waiting),
         Imitation.DEADLOCK_ENDS_ALL: bool(step.victims),
         Imitation.AUTOCOMMIT_RETRIES: bool(step.waiting),
         Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith('DELETE FROM "oracle_product" '),

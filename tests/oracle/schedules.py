@@ -65,6 +65,7 @@ def run_schedule(
     """Run a seed. For some steps, ``orders`` and ``victims`` decide what PostgreSQL leaves to chance."""
     random = Random(seed)
     clients = random.sample(CLIENTS, random.randint(2, 4))
+    database.imitations = imitations
     database.ask(clients[0], "reset")
     reports, steps, waiting = database.reports, [], []
     for number, name in enumerate(clients):
