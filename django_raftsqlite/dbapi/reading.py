@@ -24,7 +24,7 @@ from ..sqlite.sql.direct_writes import Schema
 from .counting import Inserted
 from .errors import from_reader, operational
 from .script import Read
-from .types import Columns, adapt_all, bindable, convert_binding, named
+from .types import Columns, adapt_all, bindable, named
 
 _T = TypeVar("_T")
 
@@ -59,7 +59,6 @@ class Reader:
         self.open = 0
         self.reusable = True
         self.spare: apsw.Cursor | None = None
-        connection.convert_binding = convert_binding
 
     @property
     def private(self) -> bool:
@@ -97,7 +96,6 @@ class Reader:
         if self.spare is not None:
             self.spare.close(True)
             self.spare = None
-        self.connection.convert_binding = None
         return self.connection
 
 

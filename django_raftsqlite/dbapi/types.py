@@ -171,11 +171,6 @@ def bindable(parameters: Any) -> Any:
     return adapt_all(parameters)
 
 
-def convert_binding(_cursor: object, _number: int, value: Any) -> SQLiteValue:
-    """Adapt a value that APSW cannot bind. APSW calls this hook."""
-    return adapt(value)
-
-
 def plan(columns: Columns) -> tuple[Description | None, RowsConverter | None]:
     """Return PEP 249's description of a result, and a function that converts a list of rows (None if unnecessary).
 

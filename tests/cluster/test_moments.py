@@ -5,19 +5,21 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from django_raftsqlite.backups.archived_log import Log, NoMoment, prune_archive
+from django_raftsqlite.backups.drill import Drill
 from django_raftsqlite.backups.keeping import find_backups
-from django_raftsqlite.backups.manifest import Manifest
+from django_raftsqlite.backups.manifest import SUFFIX, Manifest
 from django_raftsqlite.backups.moments import Kept, Reached, Target, replay
 from django_raftsqlite.backups.ownership import Owner, owner_of
 from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.restoring import RestoreFailed, from_moment
+from django_raftsqlite.backups.restoring import RestoreFailed, from_backup, from_moment
 from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.exceptions import WriteAborted
 from django_raftsqlite.node.api import ArchiveConfig
@@ -419,3 +421,34 @@ def test_the_log_is_archived_again_after_a_lack_of_memory(trio, step):
         write(trio.nodes[trio.follower()], "INSERT INTO t (x) VALUES (1)")
     write(trio.nodes[trio.leader()], "INSERT INTO t (x) VALUES (2)")
     archived(trio)
+
+
+@pytest.mark.slow
+def test_a_drill_fails_if_the_archive_does_not_lead_to_the_next_backups_state(trio, place):
+    back_up(trio, 0, place)
+    write(trio.nodes[0], "INSERT INTO t (x) VALUES (1)")
+    newest = back_up(trio, 0, place)
+    archived(trio)
+    drill = Drill(trio.configs[0], owner_of(trio.configs[0], "default"), place, place)
+    assert drill.run(timedelta(days=1)).backup == newest
+    for changes, reason in [
+        ({"digest": newest.digest[::-1]}, "gives a state that differs"),
+        ({"archive": None}, "before the current archive was started"),
+        ({"file": "renamed.sqlite3"}, "belongs to renamed"),
+    ]:
+        place.delete(newest.file + SUFFIX)
+        place.write(newest.file + SUFFIX, BytesIO(replace(newest, **changes).encode()), lambda _: None)
+        with pytest.raises(RestoreFailed, match=reason):
+            drill.run(timedelta(days=1))
+
+
+@pytest.mark.slow
+def test_a_node_without_a_quorum_takes_a_backup_that_can_be_restored(trio, place):
+    index, config = archived(trio), replace(trio.configs[0], timeout=0.5)
+    for node in trio.nodes[1:]:
+        node.close()
+    trio.configs[0] = config
+    manifest = back_up(trio, 0, place)
+    with from_backup(config, place, manifest):
+        assert manifest.index >= index
+    close_node(config.name)

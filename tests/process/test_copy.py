@@ -192,3 +192,17 @@ def test_a_search_table_that_differs_by_backend_keeps_its_rows(site):
     for words in (OUT, IN):
         assert "copied.Pair. Columns not copied: body, body_text." in site.raft(words)
     assert site("content('default')") == site("content('master')")
+
+
+def test_local_times_stay_as_they_are_without_use_tz(site):
+    site("from django.test import override_settings", "connections['pg'].close()")
+    moments = "[list(Thing.objects.using(each).order_by('pk').values_list('moment')) for each in ('default', 'pg')]"
+    lines = [
+        "with override_settings(USE_TZ=False, TIME_ZONE='Asia/Tokyo'):",
+        f"    found = [{moments}[0]]",
+        f"    for words in {[OUT.split(), IN.split()]}:",
+        "        assert raft(words)[0] == 0",
+        f"        found += {moments}",
+    ]
+    before, *after = site(*lines, "found")
+    assert after == [before] * 4

@@ -46,15 +46,6 @@ class Outlet(Transport):  # type: ignore[misc]
     def send(self, node: Node, message: dict[str, Any]) -> bool:
         return self._outbox.send(node.id, message)
 
-    def addNode(self, node: Node) -> None:  # noqa: N802, RUF100 - pysyncobj's names
-        pass
-
-    def dropNode(self, node: Node) -> None:  # noqa: N802, RUF100
-        pass
-
-    def destroy(self) -> None:
-        pass
-
 
 class MemberNode(Node):  # type: ignore[misc]
     """A pysyncobj node that compares by identity, to speed up the many dictionary lookups for each entry.

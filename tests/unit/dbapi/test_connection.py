@@ -7,6 +7,7 @@ import ctypes
 import gc
 import os
 import sqlite3
+import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -17,9 +18,12 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi import literals
+from django_raftsqlite.dbapi.script import Read
 from django_raftsqlite.exceptions import NotSupportedError, OperationalError, ProgrammingError, Unavailable
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import close_node
+from django_raftsqlite.sqlite.entry import Statement
 from tests.support.direct_node import DirectNode
 from tests.support.forks import in_child
 
@@ -560,3 +564,33 @@ def test_a_statement_of_a_closed_cursor_is_a_programming_error(db: dbapi.Connect
     cursor.close()
     with pytest.raises(ProgrammingError, match="closed cursor"):
         cursor.executescript("SELECT 1")
+
+
+@pytest.mark.parametrize(("value", "bound"), [(None, None), (type("Ratio", (float,), {})(1.5), 1.5)])
+def test_an_adapter_may_return_none_or_a_subclass_of_float(connection, value, bound):
+    adaptable = type("Adaptable", (), {"__conform__": lambda *_: value})
+    dbapi.register_adapter(adaptable, adaptable.__conform__)
+    assert connection.execute("SELECT ?", [adaptable()]).fetchall() == [(bound,)]
+
+
+@pytest.mark.parametrize("placeholders", ["?1", ", ".join("?" * (literals.MAX_PARAMETERS + 2))], ids=len)
+def test_too_many_parameters_that_do_not_match_their_placeholders_are_an_error(connection, placeholders):
+    with pytest.raises(dbapi.Error, match=r"bindings|too many SQL variables"):
+        connection.execute(f"SELECT 1 IN ({placeholders})", [1] * (literals.MAX_PARAMETERS + 1))
+
+
+def test_a_read_is_compared_whole_however_it_was_fetched():
+    read = Read(Statement("SELECT", None, 0, 0))
+    read.add([(1,)])
+    read.add([(2,)])
+    assert [read.same_rows([(first,), (2,)]) for first in (1, 3)] == [True, False]
+
+
+def test_dates_and_times_are_converted_without_django():
+    program = (
+        "from django_raftsqlite.dbapi.types import _converters as c\n"
+        "for name, text in ('date', '2026-01-02'), ('time', '03:04'), ('datetime', '2026-01-02 03:04'):\n"
+        "    print(c[name](text).isoformat(), c[name]('soon'))"
+    )
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert printed.splitlines() == ["2026-01-02 None", "03:04:00 None", "2026-01-02T03:04:00 None"]

@@ -140,3 +140,8 @@ def test_what_nobody_can_dial_is_not_made_a_member(address: str) -> None:
     """The log would have it for good, and stop every node that reads it."""
     with pytest.raises(ChangeRefused):
         check_address(address)
+
+
+def test_a_full_cluster_admits_no_further_member():
+    with pytest.raises(ChangeRefused, match="members at most"):
+        Members.founders(map(str, range(MAX_MEMBERS))).add("x", learner=True)

@@ -986,3 +986,14 @@ class TestProtocol:
         replica = make_replica()
         with pytest.raises(MalformedEntry, match="PROTOCOL"):
             replica.apply(Item(ItemKind.PROTOCOL, payload))
+
+
+@pytest.mark.parametrize("statements", [["VACUUM absent"], ["VACUUM", "CREATE TABLE later (a)"]])
+def test_a_vacuum_that_cannot_run_fails_without_stopping_the_node(replica, statements):
+    assert replica.run(*statements, solo=True).status is Status.ERROR
+    replica.done("CREATE TABLE later (a)")
+
+
+def test_a_solo_entry_with_two_transactions_is_malformed(replica):
+    with pytest.raises(MalformedEntry, match="exactly one item"):
+        replica.apply(replica.next("VACUUM", solo=True), replica.next("VACUUM", solo=True), solo=True)

@@ -427,3 +427,10 @@ class TestPreparing:
             file.truncate(PART_BYTES)
         with pytest.raises(ValueError, match="shorter"):
             sent.pieces[1]
+
+
+def test_a_readable_file_that_violates_its_schema_is_refused(tmp_path):
+    stricter = "UPDATE sqlite_master SET sql = 'CREATE TABLE t(a NOT NULL)'"
+    source = plain(tmp_path / "source", TABLE, "INSERT INTO t VALUES (NULL)", "PRAGMA writable_schema = 1", stricter)
+    with pytest.raises(UnfitFile, match="source is damaged: NULL value"):
+        prepare(source, tmp_path / "out", UTF8, REGISTRARS)

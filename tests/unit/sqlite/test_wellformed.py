@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from typing import Any
 
 import msgpack
@@ -16,12 +17,14 @@ from django_raftsqlite.sqlite.entry import (
     Item,
     ItemKind,
     RequestId,
+    RowClaimChange,
     SeenChanges,
     Statement,
     Transaction,
     with_seen,
 )
 from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part, encode_parted
+from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
 from django_raftsqlite.sqlite.replay.wellformed import check_item
 from tests.fuzz.fuzzing import damaged
 from tests.support.entries import encode_transaction
@@ -127,3 +130,25 @@ def test_whatever_is_damaged_is_refused_by_a_value_error_or_is_still_sound() -> 
         except ValueError:
             refused += 1
     assert refused > 1000
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "solo", "reason"),
+    [
+        (ItemKind.PART, encode_part(Part(REQUEST, 1, 8, 0, "text")), False, "must be bytes"),
+        (ItemKind.PARTED_TRANSACTION, encode_parted(PARTED._replace(sha256="text")), False, "must be bytes"),
+        (ItemKind.RESTORE, encode_restore(Restore(PARTED, b"l" * 16)), False, "must be alone"),
+        (ItemKind.RESTORE, encode_restore(Restore(PARTED._replace(size=-1), b"l" * 16)), True, "out of range"),
+        (ItemKind.LOCK, b"", True, "must not have the solo flag"),
+        (
+            ItemKind.TRANSACTION,
+            encode_transaction(replace(TRANSACTION, row_claim=RowClaimChange(1, 2))),
+            True,
+            "claim",
+        ),
+    ],
+    ids=["part", "hash", "shared restore", "size", "solo lock", "row claim"],
+)
+def test_a_request_with_one_wrong_field_is_refused(kind, payload, solo, reason):
+    with pytest.raises(ValueError, match=reason):
+        check_item(kind, payload, NAME, solo)
