@@ -170,6 +170,17 @@ def test_rows_come_back_as_they_were_stored_and_cleared_references_are_counted(t
         assert (site("content('default')"), site("saved")) == (original, [])
 
 
+def test_an_inherited_row_comes_back_with_its_parent_and_the_defaults_of_newer_columns(tmp_path, kept):
+    with Site(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
+        site("migrate()", "from tests.process.copied.models import *", "import time", "fill('default')")
+        site("sql('default', 'ALTER TABLE copied_thing DROP COLUMN name')")
+        site.raft("backup")
+        before = site("now()")
+        site("sql('default', 'ALTER TABLE copied_thing ADD COLUMN name')", "Special.objects.all().delete()")
+        site.raft(f"rows copied.Special 3 --to {before}")
+        assert site("list(Special.objects.values_list('pk', 'name'))") == [[3, ""]]
+
+
 def test_a_damaged_backup_is_replaced_by_the_one_before_and_the_archive(site, kept):
     for name in ("Anna", "Bert"):
         site(f"order({name!r}, 'a.jpg')")

@@ -607,3 +607,11 @@ def config_copy(config: NodeConfig, tmp_path: Path) -> Path:
 
 def test_unfinished_backups_are_given_a_day(place: Place) -> None:
     assert timedelta(hours=24) == keeping.UNFINISHED_KEPT
+
+
+def test_a_copy_without_a_terminal_reports_every_hundred_thousand_rows():
+    lines = []
+    with Progress(lines.append, io.StringIO()).rows("copying", 240_000) as advance:
+        for _ in range(4):
+            advance(60_000)
+    assert lines == ["copying 240,000 rows", "  120,000 of 240,000", "  240,000 of 240,000"]
