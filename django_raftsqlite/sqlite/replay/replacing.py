@@ -32,6 +32,7 @@ from .draft import Draft
 from .locks import Locks, load_known
 from .parts import Incomplete
 from .restoring import Restore, assemble, left_tokens, unfit, write_state
+from .row_locks import drop_unclaimed, read_holders
 from .transactions import Decision
 
 if TYPE_CHECKING:
@@ -112,6 +113,7 @@ class Replacer:
                 clock = time.time_ns() // 1_000_000 if state.protocol >= CLOCK_TOKENS_SINCE else 0
                 locks.begin_lineage(self._machine.last_token, clock)
                 locks.save(connection)
+                drop_unclaimed(connection, read_holders(connection), locks)
             if foreign:
                 forget_backups(connection)
             if index == 0:
@@ -166,6 +168,7 @@ class Replacer:
 
             def save(connection: apsw.Connection) -> None:
                 ledger.connection = connection
+                drop_unclaimed(connection, read_holders(connection), locks)
                 ledger.heard_of(request, restore.low_water, state.version, state.time)
                 ledger.keep(request, encode_outcome(decision.outcome), state.version)
                 ledger.save()

@@ -14,8 +14,10 @@ from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, Transacti
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.replay.locks import LockAction
+from django_raftsqlite.sqlite.replay.restoring import prepare
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.sqlite.sql.selects import locking_options
 from django_raftsqlite.sqlite.trial import locking, touched_rows
@@ -449,3 +451,10 @@ def test_many_small_writes_add_up_to_a_lock_on_the_table(site, monkeypatch):
     holder.commit()
     waiter.result(scaled(10))
     assert site.rows("SELECT n FROM item") == [(1,), (1,), (5,)]
+
+
+def test_a_restore_frees_all_rows_without_a_further_write(site, tmp_path):
+    site.begin(FIRST)
+    prepare(site.node.config.name, tmp_path / "prepared", Layout(4096, "UTF-8"), ())
+    site.node.restore(tmp_path / "prepared", timeout=scaled(10))
+    assert not site.holders()
