@@ -80,7 +80,7 @@ class RowClaim:
             self._node.request_lock(claim_request(action, self._transaction), timeout=timeout)
         except Ended:
             raise
-        except (Error, StatementError, OSError):
+        except (Error, StatementError, OSError, MemoryError):
             return False
         return True
 
