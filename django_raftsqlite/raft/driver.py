@@ -664,6 +664,7 @@ class RaftDriver:
     # Events (transport.Receiver)
 
     def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
+        self._settle_if_wanted()  # The listener must see the end of a replaced session, to resend what that lost.
         self._with_replica(lambda replica: replica.connected(peer, member_id, same_cluster=same_cluster))
         self._want_settle()
 

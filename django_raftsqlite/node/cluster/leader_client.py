@@ -456,11 +456,10 @@ class LeaderClient:
         for attempt in self._requests.open():
             self._send_request(attempt)
         self._send_claim()
-        if self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL_SECONDS:
-            if self._barrier_session == self._session:
-                self._request_barrier()  # with the same number, so that a late answer still counts
-            else:
-                self._complete_barriers(None)
+        if self._barrier_session != self._session:
+            self._complete_barriers(None)
+        elif self._flying_barriers and monotonic() - self._barrier_sent >= RESEND_INTERVAL_SECONDS:
+            self._request_barrier()  # with the same number, so that a late answer still counts
         self._send_barriers()
 
     def answer(self, source: str, message: Message) -> bool:
