@@ -537,7 +537,7 @@ class BackendSession(_Session, Protocol):
     def seal(self) -> None:
         """End the transaction's statements and release scratch, but keep the write lease until COMMIT or ROLLBACK.
 
-        A parted transaction calls this before sending its parts, which precede the COMMIT. Raises like :meth:`commit`
+        A parted or fenced transaction calls this, and the next one waits for its outcome. Raises like :meth:`commit`
         if a deferred foreign key is violated, or if the lease is lost.
         """
 

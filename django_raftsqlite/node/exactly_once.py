@@ -214,18 +214,28 @@ class RequestSender:
         deadline: float,
         session: BackendSession | None = None,
         lease: bytes | None = None,
+        fenced: bool = False,
     ) -> Outcome:
         """Number, encode and send a request. Return the outcome if the request succeeded, and raise otherwise.
 
         A ``solo`` request gets a log entry of its own. ``session`` is the session that the request commits. Without a
         session, ``lease`` may be the id of a write lease that the caller holds, so that the request does not wait for
         that lease to end. Raises the errors of Node.submit and WriteSession.commit.
+
+        A ``fenced`` request fails if its lock has expired, so no transaction may run on top of its changes.
         """
         with tracing.span(tracing.COMMIT, self._config, autocommit=session is None):
-            return self._settle(encode, solo=solo, deadline=deadline, session=session, lease=lease)
+            return self._settle(encode, deadline, session, lease, solo=solo, fenced=fenced or bool(self._fences))
 
     def _settle(
-        self, encode: Encode, *, solo: bool, deadline: float, session: BackendSession | None, lease: bytes | None
+        self,
+        encode: Encode,
+        deadline: float,
+        session: BackendSession | None,
+        lease: bytes | None,
+        *,
+        solo: bool,
+        fenced: bool,
     ) -> Outcome:
         timeout = left(deadline)
         while True:
@@ -236,9 +246,9 @@ class RequestSender:
                     deadline = monotonic() + timeout
             request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
             try:
+                if session is not None and (fenced or request.pieces) and not self._seal(session):
+                    session = None
                 if request.pieces:
-                    if session is not None and not self._seal(session):
-                        session = None
                     self._send_parts(request, timeout)
                     deadline = monotonic() + timeout
                 outcome = self._execute(request, deadline, session)
@@ -254,7 +264,7 @@ class RequestSender:
             return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """Make a session release scratch before its parts are sent. Return False if the host is lost."""
+        """Make a session release scratch before anything is sent. Return False if the host is lost."""
         try:
             session.seal()
         except HostLost:

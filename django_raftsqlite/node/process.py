@@ -349,7 +349,9 @@ class Session:
             statements, session.base, pragmas, solo=solo, fences=fences, row_claim=row_claim
         )
         try:
-            self._request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout, session=session)
+            self._request_sender.settle(
+                encode, solo=solo, deadline=monotonic() + timeout, session=session, fenced=bool(fences)
+            )
         except (StatementError, Moved):
             raise
         except BaseException:

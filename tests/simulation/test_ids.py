@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
+from django_raftsqlite.exceptions import IntegrityError, LockLost, TransactionConflict
+from django_raftsqlite.sqlite.entry import Fence
 
 from .scripted import scripted
-from .test_row_locks import alone, atomic, results
+from .test_row_locks import OTHER, alone, atomic, results
 
 CREATE = "INSERT INTO created (name) VALUES ('') RETURNING id"
 MODES = ("DEFERRED", "IMMEDIATE", "CONCURRENT", "")
@@ -95,3 +96,20 @@ def test_a_read_finds_the_row_that_a_transaction_saw_before_its_rollback():
         assert connection.execute("DELETE FROM only WHERE name = 'new'").rowcount == 1
 
     assert race(delete) == [("new",)]
+
+
+def test_no_transaction_builds_on_a_commit_whose_lock_was_lost():
+    with scripted() as cluster:
+
+        def without_its_lock(connection):
+            connection.fences = [Fence("lost", 1)]
+            atomic(cluster, CREATE, 0.2, mode="IMMEDIATE")(connection)
+
+        def next_in_line(connection):
+            alone(OTHER)(connection)  # registers the process
+            return atomic(cluster, 0.2, CREATE)(connection)
+
+        waiting = cluster.begin(cluster.second, next_in_line)
+        cluster.let_pass(0.1)
+        error, created = results(cluster, cluster.begin(cluster.second, without_its_lock), waiting)
+        assert isinstance(error, LockLost) and created == [1]
