@@ -118,7 +118,7 @@ class GuestSession:
         self._backend = backend
         self._guest = guest
         self._session = session
-        self._host = machine.host
+        self._host = backend._host  # which may have ended while the guest was frozen
         self._serving = False
         self._dropped = False
         self.base = session.base

@@ -342,6 +342,9 @@ class Machine:
             while self.world.now < deadline and host._driver._successor_is_missing:
                 self.hand_over()
                 self.world.sleep(0.02)
+            if self.touched:  # Applier.close() checks the file one last time.
+                with suppress(Exception):
+                    host._applier.guard.confirm(lambda: None, resyncs=0)
             self.world.soon(restart)
 
         if self.replica is not None and process.alive and all(task.name != "exit" for task in process.tasks):
