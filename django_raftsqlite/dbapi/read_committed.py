@@ -59,6 +59,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
                 # So is one that ends early, because the node has long been without a working leader.
                 down = isinstance(error, Unavailable) and (error.reason != "too slow" or monotonic() < halfway)
+                if nowait and self.takes_locks and not down:
+                    why = str(error).removeprefix("database is locked: ")
+                    raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
                 if down or nowait or not self._timeout or monotonic() >= latest:
                     raise
                 time.sleep(RETRY_SECONDS)

@@ -8,7 +8,7 @@ import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
 from django_raftsqlite.node.api import Ended
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
 from .scripted import scripted
 
@@ -247,3 +247,12 @@ def test_transactions_are_immediate_until_all_members_know_row_locks(monkeypatch
             waits.append(round(cluster.do(cluster.first, alone(OTHER)).seconds))
             assert results(cluster, holder) == [[100 + len(waits)]]
         assert waits == [2, 2, 0]
+
+
+def test_nowait_gives_up_after_timeout_if_another_transaction_keeps_the_write_lease():
+    with scripted(timeout=1.0) as cluster:
+        cluster.begin(cluster.second, atomic(cluster, FIRST, 3.0, mode="IMMEDIATE"))
+        cluster.let_pass(0.1)
+        visit = cluster.do(cluster.third, atomic(cluster, f"SELECT balance FROM account {FOR_UPDATE_NOWAIT}"))
+        assert isinstance(visit.result, LeaseTimeout) and 0.9 < visit.seconds < 1.5
+        assert re.match(r"database is locked \(NOWAIT\).*UPDATE account", str(visit.result))
