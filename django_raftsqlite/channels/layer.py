@@ -186,11 +186,19 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         return self._opened
 
     async def _run(self, threads: Executor, work: Callable[..., T], *arguments: Any) -> T:
+        failure: RuntimeError | None = None
+
         def run() -> T:
+            if failure is not None:
+                raise failure
             with connections[self.database].wrap_database_errors:
                 return work(*arguments)
 
-        return await asyncio.get_running_loop().run_in_executor(threads, run)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(threads, run)
+        except RuntimeError as error:  # An executor that cannot start a thread keeps the work for its next thread.
+            failure = error
+            raise
 
     async def _write(
         self, process: _Process, sql: str, values: tuple[Any, ...], *, channel: str = "", wait: bool = False

@@ -74,6 +74,20 @@ def test_channel_messages_are_delivered_again():
     gateway("default").batches.execute([("DROP TABLE raftsqlite_channels", ())])
 
 
+def test_a_message_that_failed_for_lack_of_a_thread_is_not_sent_later():
+    async def exchange():
+        layer = GroupLayer()
+        with without_threads():
+            for call in (layer.send("jobs", {"n": 1}), layer.receive("jobs")):
+                with pytest.raises(RuntimeError, match="thread"):
+                    await call
+        await layer.send("jobs", {"n": 2})
+        return await layer.receive("jobs")
+
+    assert asyncio.run(asyncio.wait_for(exchange(), scaled(20))) == {"n": 2}
+    gateway("default").batches.execute([("DROP TABLE raftsqlite_channels", ())])
+
+
 def test_a_web_server_tries_again_to_open_its_node(monkeypatch):
     node = mock.Mock(**{"backend.side_effect": [MemoryError, None]})
     monkeypatch.setattr(serving, "DELAY_SECONDS", 0.0)
