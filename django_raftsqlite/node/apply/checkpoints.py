@@ -13,9 +13,10 @@ from ...common.clock import monotonic
 from ...common.disks import free_bytes
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ...sqlite.file.database_file import DatabaseFile
+from ...sqlite.text import shortened
 from ..cluster.lease import Turn
 from ..messages import Host
-from .old_readers import FAR_ABOVE, shown
+from .old_readers import FAR_ABOVE
 from .speculation import ScratchLane
 
 if TYPE_CHECKING:
@@ -198,7 +199,7 @@ class Checkpoints:
             return f"the current transaction alone exceeds the limit: {self._interrupted.what}"
         oldest = self._host.oldest_snapshot()
         if oldest is not None and (age := monotonic() - oldest.since) >= WARN_AFTER_SECONDS:
-            return f"this process reads a state that is {age:.0f} s old: {shown(oldest.reader)}"
+            return f"this process reads a state that is {age:.0f} s old: {shortened(oldest.reader)}"
         return (
             "another process that reads the file (attached to this node, or any tool) keeps an old state of it, or "
             "readers overlap all the time"

@@ -10,6 +10,7 @@ from pathlib import Path
 from ...common.clock import monotonic
 from ...common.shortages import outlives_shortages, start_thread
 from ...sqlite.file.readers import ReaderPool
+from ...sqlite.text import shortened
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -86,7 +87,7 @@ class SnapshotWatch:
                 "ended a read that was open for %.0f s and kept the WAL of %s from being reset: %s",
                 now - ended.since,
                 self._path,
-                shown(ended.reader),
+                shortened(ended.reader),
             )
         oldest = self._pool.oldest_snapshot()
         if oldest is not None and now - oldest.since > self._old and oldest.since != self._warned_at:
@@ -95,7 +96,7 @@ class SnapshotWatch:
                 "this process reads a state of %s that is %.0f s old, which keeps the WAL from being reset: %s",
                 self._path,
                 now - oldest.since,
-                shown(oldest.reader),
+                shortened(oldest.reader),
             )
 
     @outlives_shortages
@@ -106,8 +107,3 @@ class SnapshotWatch:
                 self.check()
             except Exception:
                 logger.exception("the periodic check of %s and its old readers failed", self._path)
-
-
-def shown(sql: str) -> str:
-    """Return the beginning of a statement's text, on one line."""
-    return " ".join(sql[:800].split())[:200]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
+import apsw
 import pytest
 
 from django_raftsqlite import dbapi
@@ -458,3 +459,17 @@ def test_a_restore_frees_all_rows_without_a_further_write(site, tmp_path):
     prepare(site.node.config.name, tmp_path / "prepared", Layout(4096, "UTF-8"), ())
     site.node.restore(tmp_path / "prepared", timeout=scaled(10))
     assert not site.holders()
+
+
+def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(site, monkeypatch):
+    holder = site.begin(FIRST)
+    with closing(apsw.Connection(str(site.node.config.name))) as program:
+        program.set_busy_timeout(5000)
+        holders = []
+        monkeypatch.setattr(
+            site.node.backend(), "on_adopted", lambda *_: holders.append(row_locks.read_holders(program))
+        )
+        program.execute("UPDATE item SET n = 7")
+        assert eventually(lambda: holders, "the write is adopted") == [{}]
+    with pytest.raises(TransactionConflict):
+        holder.commit()
