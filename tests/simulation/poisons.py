@@ -195,7 +195,8 @@ class Poisons:
         host, process = machine.host, machine.process
         stuck = [each.host._applier.stuck for each in self._simulation.there if each.host is not None]
         if request not in self._simulation.checks.decided or any(stuck):
-            self._world.after(OPERATOR_EVERY, lambda: self._operate(request))
+            # A fixed interval could match that of the crashes, so that the operator never saw a running node.
+            self._world.after(self._random.uniform(1.0, OPERATOR_EVERY), lambda: self._operate(request))
         if host is None or process is None or not process.alive:
             return
 

@@ -65,7 +65,8 @@ def test_a_signal_ends_the_wait() -> None:
         stop = StopSignals(NUMBER)
         sender = threading.Thread(target=os.kill, args=(os.getpid(), NUMBER))
         sender.start()
-        assert stop.within(10.0)
+        # If another thread receives the signal, Python runs the handler only when the main thread's wait ends.
+        assert any(stop.within(1.0) for _ in range(10))
         sender.join()
 
 
