@@ -15,7 +15,6 @@ INTERVAL_SECONDS = 1.0
 _saving = _thread.allocate_lock()
 """Held during a save. A child that was forked in the middle of one would inherit SQLite's locked mutexes."""
 os.register_at_fork(before=_saving.acquire, after_in_parent=_saving.release, after_in_child=_saving.release)
-atexit.register(_saving.acquire, timeout=10)
 
 
 def coverage_init(registry: object, options: object) -> None:
@@ -27,8 +26,12 @@ def coverage_init(registry: object, options: object) -> None:
 
 
 def _keep_saving() -> None:
+    sleep(INTERVAL_SECONDS)
+    # The handler that is registered last runs first, and coverage.py's own handler closes this thread's connection.
+    atexit.unregister(_saving.acquire)
+    atexit.register(_saving.acquire, timeout=10)
     while True:
-        sleep(INTERVAL_SECONDS)
         with _saving, suppress(CoverageException, OSError):  # some tests take away a process's files or disk space
             if (coverage := Coverage.current()) is not None:
                 coverage.get_data()  # this writes the data, and leaves the final name of the file to save()
+        sleep(INTERVAL_SECONDS)
