@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import _thread
 import atexit
 import os
+from _thread import allocate_lock, start_new_thread  # bound now, before gevent can replace them
 from contextlib import suppress
 from time import sleep
 
@@ -12,7 +12,7 @@ from coverage import Coverage, CoverageException
 
 INTERVAL_SECONDS = 1.0
 
-_saving = _thread.allocate_lock()
+_saving = allocate_lock()
 """Held during a save. A child that was forked in the middle of one would inherit SQLite's locked mutexes."""
 os.register_at_fork(before=_saving.acquire, after_in_parent=_saving.release, after_in_child=_saving.release)
 
@@ -22,7 +22,7 @@ def coverage_init(registry: object, options: object) -> None:
 
     The module ``threading`` does not list this thread, so tests do not take it for a leak.
     """
-    _thread.start_new_thread(_keep_saving, ())
+    start_new_thread(_keep_saving, ())
 
 
 def _keep_saving() -> None:
