@@ -479,8 +479,9 @@ class Calls:
     def status(self) -> NodeStatus:
         status = self._call_on_loop(self._report.status)
         if status is None:
-            raise OperationalError(
-                f"the node {self.config.address} did not report its status within {self.config.timeout:g} s"
+            raise Unavailable(
+                f"the node {self.config.address} did not report its status within {self.config.timeout:g} s",
+                "too slow",
             )
         return {**status, "log_time": self._log_time.now()}
 

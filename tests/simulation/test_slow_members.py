@@ -186,3 +186,9 @@ def test_the_lock_of_a_holder_that_dies_during_a_long_statement_ends(cluster):
     cluster.second.kill_guest(guest)
     keep_writing(cluster, 12)
     assert isinstance(cluster.do(cluster.first, take).result, locks.Held)
+
+
+def test_a_node_whose_loop_is_too_slow_for_a_status_counts_as_unavailable():
+    with scripted() as cluster, mock.patch.object(cluster.second.host, "_call_on_loop", return_value=None):
+        error = cluster.do(cluster.second, lambda connection: connection.node.status()).result
+        assert isinstance(error, Unavailable) and error.reason == "too slow"
