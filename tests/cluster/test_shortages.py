@@ -20,6 +20,7 @@ from django_raftsqlite.common import shortages
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, HostLost, OperationalError, Unavailable
 from django_raftsqlite.gateway import locks
 from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.apply import reserve
 from django_raftsqlite.node.attach import server, wire
 from django_raftsqlite.node.attach.client import AttachedNode
 from django_raftsqlite.node.events import Events
@@ -263,3 +264,12 @@ def test_the_start_of_a_thread_that_dies_before_its_first_call_fails_instead_of_
     with pytest.raises(RuntimeError, match="ended at once"):
         shortages.start_thread(thread)
     threading._limbo.pop(thread, None)
+
+
+def test_a_node_starts_although_it_lacks_the_memory_to_reserve_disk_space(tmp_path):
+    config = NodeConfig(name=tmp_path / "db.sqlite3", address="standalone", peers=("standalone",))
+    with closing(ProcessNode(config)) as node:
+        with fails_once(reserve, "_fill", MemoryError(), thread=threading.current_thread().name):
+            node.backend()
+        write(node, "CREATE TABLE t (x)")
+        assert node.hosting

@@ -83,7 +83,7 @@ def space_to_start(folder: Path) -> Iterator[None]:
 def reserve_next_start(folder: Path) -> None:
     """Set disk space aside for the next start, but take no more than half of the free space. Never raises."""
     path = folder / START_NAME
-    with suppress(OSError):
+    with suppress(OSError, MemoryError):
         present = path.stat().st_size if path.exists() else 0
         size = int(min(START_SIZE, present + free_bytes(folder) / 2))
         if size > present:
