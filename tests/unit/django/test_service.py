@@ -65,8 +65,7 @@ def test_a_signal_ends_the_wait() -> None:
         stop = StopSignals(NUMBER)
         sender = threading.Thread(target=os.kill, args=(os.getpid(), NUMBER))
         sender.start()
-        # If another thread receives the signal, Python runs the handler only when the main thread's wait ends.
-        assert any(stop.within(1.0) for _ in range(10))
+        assert stop.within(10.0)
         sender.join()
 
 
