@@ -7,13 +7,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import apsw
+
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import HostLost
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.host import STOP_TIMEOUT_SECONDS, HostedNode
+from django_raftsqlite.node.threads import Stopped
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.errors import NodeFault
+from django_raftsqlite.sqlite.errors import Distrust, NodeFault
 from django_raftsqlite.sqlite.replay.aborts import Work
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.replacing import Replacer
@@ -343,7 +346,7 @@ class Machine:
                 self.hand_over()
                 self.world.sleep(0.02)
             if self.touched:  # Applier.close() checks the file one last time.
-                with suppress(Exception):
+                with suppress(Distrust, Stopped, NodeFault, apsw.Error):
                     host._applier.guard.confirm(lambda: None, resyncs=0)
             self.world.soon(restart)
 
