@@ -6,8 +6,12 @@ import os
 import queue
 import signal
 import socket
+import time
 from contextlib import suppress
 from types import FrameType
+
+WAKE_INTERVAL_SECONDS = 0.25
+"""A waiting main thread runs no handler if the signal reached another thread, so it wakes up this often."""
 
 
 class StopSignals:
@@ -29,10 +33,12 @@ class StopSignals:
 
     def within(self, seconds: float) -> bool:
         """Return whether a signal has arrived, or arrives within ``seconds``."""
-        if not self._stopped:
+        deadline = time.monotonic() + seconds
+        while not self._stopped and seconds >= 0:
             with suppress(queue.Empty):
-                self._received.get(timeout=seconds)
+                self._received.get(timeout=min(seconds, WAKE_INTERVAL_SECONDS))
                 self._stopped = True
+            seconds = deadline - time.monotonic()
         return self._stopped
 
 

@@ -69,6 +69,15 @@ def test_a_signal_ends_the_wait() -> None:
         sender.join()
 
 
+@pytest.mark.timeout(30)
+def test_a_signal_that_reaches_another_thread_ends_the_wait() -> None:
+    stop = StopSignals(NUMBER)
+    sender = threading.Timer(0.05, signal.raise_signal, (NUMBER,))
+    sender.start()
+    assert stop.within(10.0)
+    sender.join()
+
+
 def test_an_abstract_socket_of_the_service_manager_is_found(monkeypatch: Any) -> None:
     name = f"raftsqlite-notify-{os.getpid()}"
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
