@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -23,7 +24,7 @@ class CannotPin(Exception):
 
 @dataclass(slots=True)
 class _NewRows:
-    """One INSERT that was given ids. ``seen`` means that the application may know them."""
+    """One INSERT that was given ids. ``seen`` means that the application has received one of them."""
 
     step: Step
     seen: bool
@@ -54,30 +55,37 @@ class Pins:
 class NewRows:
     """The INSERTs of one transaction that were given ids, including those that a ROLLBACK TO has undone.
 
-    The application may know an id from the INSERT's own result, or from a later statement that names the table and
-    the column. An INSERT whose ids are unknown to the application gets new ones at each rebase.
+    An INSERT keeps its ids if it has returned them, or if a later result contains one of them. Any other INSERT gets
+    new ids at each rebase, so those are in commit order.
     """
 
     def __init__(self) -> None:
         self._all: list[_NewRows] = []
-        self._unseen: dict[tuple[str, str], list[_NewRows]] = {}
+        self._unseen: dict[tuple[str, str], list[_NewRows]] = {}  # by table and column, in the order of the ids
+        self._mentioned: dict[str, int] = {}  # by table: the length of _all when a result last depended on its ids
 
     def wrote(self, step: Step, result: Result) -> None:
         """Record a write."""
-        if (ids := result.new_ids) is not None:
-            step.ids.append(ids)
-            self._all.append(rows := _NewRows(step, seen=False))
-            self._unseen.setdefault((ids.table, folded(ids.column)), []).append(rows)
-        self.read(step.statement.sql, result)
+        sql = step.statement.sql
+        self.read(sql, result)
+        if (ids := result.new_ids) is None:
+            return
+        step.ids.append(ids)
+        key = ids.table, folded(ids.column)
+        self._all.append(rows := _NewRows(step, seen=bool(result.rows) and _mentions(folded(sql), *key)))
+        if not rows.seen:
+            unseen = self._unseen.setdefault(key, [])
+            unseen[_place(unseen, ids.first) :] = [rows]  # those with higher ids were undone
 
     def read(self, sql: str, result: Result) -> None:
         """Record that the application has got a statement's result."""
-        if self._unseen and result.rows:
-            text = folded(sql)
-            for table, column in list(self._unseen):
-                if _within(table, text) and (_within(column, text) or any(name in text for name in _ANY_COLUMN)):
-                    for rows in self._unseen.pop((table, column)):
-                        rows.seen = True
+        text = folded(sql) if self._unseen and result.rows else ""
+        for (table, column), unseen in self._unseen.items():
+            if text and _mentions(text, table, column):
+                self._mentioned[table] = len(self._all)
+                for number in (value for row in result.rows for value in row if isinstance(value, int)):
+                    if (place := _place(unseen, number)) < len(unseen) and unseen[place].step.ids[-1].first <= number:
+                        unseen[place].seen = True
 
     def pins(self, *, locked: bool = False) -> Pins:
         """Return the INSERTs whose ids must be reserved before other writers pass.
@@ -99,13 +107,23 @@ class NewRows:
         return Pins([each for each in inserts if each[0].step.ids[-1].table not in unpinned], locked or not unpinned)
 
     def given(self) -> dict[NewIds, bool]:
-        """Return the automatic ids that the application may know, each with whether it was reserved."""
+        """Return the automatic ids that the application may know, even indirectly, each with whether it was reserved."""
         return {
             ids: rows.reserved and ids is rows.step.ids[-1]
-            for rows in self._all
-            if rows.known and (rows.reserved or _is_automatic(rows.step))
+            for place, rows in enumerate(self._all)
+            if rows.known or place < self._mentioned.get(rows.step.ids[-1].table, 0)
+            if rows.reserved or _is_automatic(rows.step)
             for ids in rows.step.ids
         }
+
+
+def _place(inserts: list[_NewRows], number: int) -> int:
+    """Return the index of the first INSERT whose ids are not all below ``number``."""
+    return bisect_left(inserts, number, key=lambda rows: rows.step.ids[-1].last)
+
+
+def _mentions(sql: str, table: str, column: str) -> bool:
+    return _within(table, sql) and any(_within(name, sql) for name in (column, *_ANY_COLUMN))
 
 
 def _within(name: str, sql: str) -> bool:

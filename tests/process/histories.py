@@ -110,7 +110,7 @@ class Histories:
         def run(answers: dict[int, Any]) -> None:
             nonlocal acknowledged
             with transaction.atomic():
-                _append(key, text)
+                _append(key, text, _add_in_commit_order)
                 _add("in no list", random.Random(text).randbytes(padding // 2).hex())
             acknowledged = True
 
@@ -183,14 +183,13 @@ class Histories:
         """
         steps: list[Step] = []
         actions: list[Callable[[dict[int, Any]], None]] = []
-        hows = []
+        kinds = ["read", "plain", "plain", "locked", "locked", "blind", "undone"]
+        hows = rng.choices(kinds, k=rng.choice([1, 1, 2, 2, 3, 4]))
         atomic = rng.choice([transaction.atomic, concurrent])
-        add = _add_in_commit_order if atomic is concurrent else _add
-        for n in range(rng.choice([1, 1, 2, 2, 3, 4])):
+        add = _add_in_commit_order if "blind" in hows else rng.choice([_add, _add_in_commit_order])
+        for n, how in enumerate(hows):
             (key,) = self._keys(rng, 1)
             value = f"{text}.{n}"
-            how = rng.choice(["read", "plain", "plain", "locked", "locked", "blind", "undone"])
-            hows.append(how)
             place = len(steps)
             match how:
                 case "read":
@@ -213,7 +212,7 @@ class Histories:
         level: Level = "leader" if rng.random() < 0.2 else "local"
         stale = level != "leader" and not any(isinstance(step, Append) for step in steps)
 
-        creates = atomic is concurrent and rng.random() < 0.5
+        creates = rng.random() < 0.5
 
         def run(answers: dict[int, Any]) -> None:
             with reads(level), atomic():
@@ -286,7 +285,8 @@ def _add(key: str, value: str) -> None:
 def _add_in_commit_order(key: str, value: str) -> None:
     """Insert a list entry without returning the id.
 
-    A list is ordered by id, and a concurrent transaction keeps ids in commit order for inserts that return no id.
+    A list is ordered by id, and only such ids are in commit order. An id from ``create()`` stays with a transaction
+    that others pass, so it is last in the list only if the transaction has read the list.
     """
     Entry.objects.bulk_create([Entry(series=key, value=value)], ignore_conflicts=True)
 

@@ -107,6 +107,50 @@ def test_an_insert_that_returns_no_id_takes_a_new_one_in_the_order_of_commits(no
 
 
 @pytest.mark.parametrize(
+    "later",
+    [
+        "SELECT name FROM Item WHERE name = 'mine' ORDER BY id",
+        "SELECT id, name FROM Item WHERE name = 'old'",
+        "SELECT count(*) FROM Item WHERE name = 'mine'",
+        "INSERT INTO Item (name) VALUES ('next') RETURNING id",
+    ],
+)
+def test_ids_stay_in_the_order_of_commits_unless_a_later_statement_returns_them(node, first, second, later):
+    rows(second, CREATE, "old")
+    first.execute("INSERT INTO Item (name) VALUES ('mine')")
+    assert rows(first, later)
+    assert steps_aside(node)
+    ((other,),) = rows(second, CREATE, "other")
+    first.commit()
+    assert rows(second, "SELECT name FROM Item WHERE id > ?", other) == [("mine",)]
+
+
+def test_an_id_that_was_read_as_text_conflicts_and_is_known_to_retry(node, first, second):
+    first.execute("INSERT INTO Item (name) VALUES ('mine')")
+    assert rows(first, "SELECT 'item ' || id FROM Item WHERE name = 'mine'") == [("item 1",)]
+    assert [ids.last for ids in first.transaction.new_rows.given()] == [1]
+    assert steps_aside(node)
+    rows(second, CREATE, "other")
+    with pytest.raises(TransactionConflict):
+        first.commit()
+
+
+def test_an_id_that_was_read_is_kept_after_an_earlier_rebase_and_a_savepoint(node, first, second):
+    first.execute("SAVEPOINT s")
+    for name in "abc":
+        first.execute("INSERT INTO Item (name) VALUES (?)", (name,))
+    first.execute("ROLLBACK TO s")
+    first.execute("INSERT INTO Item (name) VALUES ('mine')")
+    assert steps_aside(node)
+    rows(second, CREATE, "one")
+    mine = rows(first, "SELECT id FROM Item WHERE name = 'mine'")
+    assert steps_aside(node)
+    rows(second, CREATE, "two")
+    first.commit()
+    assert rows(second, "SELECT id FROM Item WHERE name = 'mine'") == mine == [(2,)]
+
+
+@pytest.mark.parametrize(
     ("sql", "parameters"),
     [
         ("INSERT INTO Item (name, id) VALUES (?, ?), ('b', -5) RETURNING id", ("a", 10**12)),
