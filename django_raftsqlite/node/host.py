@@ -525,10 +525,10 @@ class HostedNode(Calls):
         self._timer = self._driver.loop.call_later(until_multiple(seconds) if self._idle else seconds, self._on_timer)
 
     def _has_waiters(self) -> bool:
-        """Return whether a request, abort or transaction is in progress, so that ticks must be frequent."""
+        """Return whether a request, abort, snapshot or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
-        return waits or lease_queue.holder is not None or lease_queue.wanted
+        return waits or self._upkeep.waits or lease_queue.holder is not None or lease_queue.wanted
 
     def _tick(self) -> None:
         tick = _Tick(self._driver.view, self._member_reports.recent())

@@ -145,6 +145,11 @@ class Upkeep:
         self._compaction.disk_limit = size
 
     @property
+    def waits(self) -> bool:
+        """Whether the sending of a snapshot continues only with the next tick."""
+        return self._source.throttled
+
+    @property
     def receiving(self) -> dict[str, Any] | None:
         """The status of the snapshot that this node is receiving, or None."""
         return self._target.status()

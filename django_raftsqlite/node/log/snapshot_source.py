@@ -91,9 +91,8 @@ class SnapshotSource:
     Two kinds of members get a copy:
 
     - A member that lacks entries which the log no longer holds is served as soon as this node leads, because the
-    leader may need that
-      member to commit the first entry of the term. That is safe: a copy holds only applied entries, which stay
-      committed in every later term (Raft paper section 7 requires no more).
+      leader may need that member to commit the first entry of the term. That is safe: a copy holds only applied
+      entries, which stay committed in every later term (Raft paper section 7 requires no more).
     - A suspect or stuck member requests a copy that includes a certain index. No commit depends on such a copy, and a
       new leader may not know yet that the index is committed. So the member is served only after the leader has
       committed an entry of its own term.
@@ -143,6 +142,11 @@ class SnapshotSource:
         """
         copy = self._copy
         return self._making if copy is None else Hold(copy.copied.index, copy.copied.size)
+
+    @property
+    def throttled(self) -> bool:
+        """Whether requested pieces wait for a tick, because of the rate limit."""
+        return bool(self._wanted)
 
     def status(self) -> list[dict[str, Any]]:
         """Return the outgoing transfers, for the node's status."""
