@@ -107,7 +107,7 @@ class NewRows:
         return Pins([each for each in inserts if each[0].step.ids[-1].table not in unpinned], locked or not unpinned)
 
     def given(self) -> dict[NewIds, bool]:
-        """Return the automatic ids that the application may know, even indirectly, each with whether it was reserved."""
+        """Return the automatic ids that the application may know or infer, each with whether it was reserved."""
         return {
             ids: rows.reserved and ids is rows.step.ids[-1]
             for place, rows in enumerate(self._all)

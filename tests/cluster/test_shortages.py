@@ -273,3 +273,12 @@ def test_a_node_starts_although_it_lacks_the_memory_to_reserve_disk_space(tmp_pa
             node.backend()
         write(node, "CREATE TABLE t (x)")
         assert node.hosting
+
+
+def test_disk_space_is_reserved_later_if_memory_is_short(tmp_path):
+    space = reserve.Reserve(tmp_path)
+    with fails_once(os, "urandom", MemoryError(), thread=threading.current_thread().name):
+        space.make()
+    assert not space.path.exists()
+    space.make()
+    assert space.path.stat().st_size == reserve.SIZE

@@ -6,9 +6,10 @@ import os
 import queue
 import signal
 import socket
-import time
 from contextlib import suppress
 from types import FrameType
+
+from ...common.clock import monotonic
 
 WAKE_INTERVAL_SECONDS = 0.25
 """A waiting main thread runs no handler if the signal reached another thread, so it wakes up this often."""
@@ -33,12 +34,12 @@ class StopSignals:
 
     def within(self, seconds: float) -> bool:
         """Return whether a signal has arrived, or arrives within ``seconds``."""
-        deadline = time.monotonic() + seconds
+        deadline = monotonic() + seconds
         while not self._stopped and seconds >= 0:
             with suppress(queue.Empty):
                 self._received.get(timeout=min(seconds, WAKE_INTERVAL_SECONDS))
                 self._stopped = True
-            seconds = deadline - time.monotonic()
+            seconds = deadline - monotonic()
         return self._stopped
 
 

@@ -40,6 +40,8 @@ class Reserve:
         try:
             if not self.path.exists() or self.path.stat().st_size < SIZE:
                 self._write()
+        except MemoryError:
+            self.release()
         except OSError as error:
             self.release()
             self.lacking = error.errno in {errno.ENOSPC, errno.EDQUOT}
