@@ -142,7 +142,12 @@ class lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await asyncio.shield(asyncio.wrap_future(_in_own_thread(lambda: self._release(self._connection))))
+        try:
+            releasing = _in_own_thread(lambda: self._release(self._connection))
+        except RuntimeError:  # Without a thread, the event loop has to wait, or the lock would be renewed forever.
+            self._release(self._connection)
+        else:
+            await asyncio.shield(asyncio.wrap_future(releasing))
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""

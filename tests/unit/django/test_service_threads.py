@@ -7,7 +7,7 @@ import itertools
 import logging
 import signal
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 from logging.handlers import BufferingHandler
 from unittest import mock
 
@@ -22,6 +22,7 @@ from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway.relay import Relay
 from django_raftsqlite.http import addresses
 from django_raftsqlite.jobs import signals
+from django_raftsqlite.locks import lock
 from django_raftsqlite.management import guard
 from django_raftsqlite.management.local.supervisor import _Watch
 from django_raftsqlite.status import node_of
@@ -41,6 +42,17 @@ def test_listeners_are_woken_again():
         notifier.wait(0, monotonic())
     with fails_once(notifier, "_wake", MemoryError()):
         assert notifier.wait(0, monotonic() + scaled(10))
+
+
+def test_an_asynchronous_block_releases_its_lock_without_a_thread():
+    async def hold():
+        with ExitStack() as shortage:
+            async with lock("short of threads"):
+                shortage.enter_context(without_threads())
+
+    asyncio.run(hold())
+    with lock("short of threads", wait=0) as held:
+        assert held.token
 
 
 def test_batches_are_sent_again():
