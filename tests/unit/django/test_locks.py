@@ -13,6 +13,7 @@ import time
 import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -494,8 +495,8 @@ def test_the_commands_of_the_documentation_list_locks_and_take_them_away(elsewhe
     assert "no lock is held" in shown(*listed)
     with pytest.raises(CommandError, match="nobody has the lock 'prices'"):
         shown(*unlocked)
-    with lock("prices") as held:
-        waits = threading.Thread(target=lambda: elsewhere(lambda: lock("prices", wait=30).__enter__()))
+    with lock("prices") as held, ExitStack() as waiter:
+        waits = threading.Thread(target=lambda: elsewhere(lambda: waiter.enter_context(lock("prices", wait=30))))
         waits.start()
         while len(claims("prices")) < 2:
             time.sleep(0.001)
@@ -509,4 +510,4 @@ def test_the_commands_of_the_documentation_list_locks_and_take_them_away(elsewhe
         with pytest.raises(LockLost), held.atomic():
             Event.objects.create(text="taken away")
         waits.join()
-    assert texts() == []
+    assert texts() == claims("prices") == []
