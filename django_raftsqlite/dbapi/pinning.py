@@ -79,9 +79,11 @@ class NewRows:
 
     def read(self, sql: str, result: Result) -> None:
         """Record that the application has got a statement's result."""
-        text = folded(sql) if self._unseen and result.rows else ""
+        if not (self._unseen and result.rows):
+            return
+        text = folded(sql)
         for (table, column), unseen in self._unseen.items():
-            if text and _mentions(text, table, column):
+            if _mentions(text, table, column):
                 self._mentioned[table] = len(self._all)
                 for number in (value for row in result.rows for value in row if isinstance(value, int)):
                     if (place := _place(unseen, number)) < len(unseen) and unseen[place].step.ids[-1].first <= number:
