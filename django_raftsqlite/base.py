@@ -71,6 +71,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     ops_class = DatabaseOperations
     validation_class = DatabaseValidation
 
+    compatibility = "sqlite"
+    """The database whose answers the ORM gives: ``"sqlite"`` or ``"postgresql"``."""
+
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
@@ -78,7 +81,18 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         # A fault is raised when the alias is used or checked: a command that does neither should run.
         with contextlib.suppress(ImproperlyConfigured):
             complete(alias, settings_dict)
+        options = settings_dict.get("OPTIONS")
+        if isinstance(options, Mapping) and options.get("compatibility") == "postgresql":
+            self._answer_as_postgresql()
         super().__init__(settings_dict, alias)
+
+    def _answer_as_postgresql(self) -> None:
+        from .postgresql import features, operations, schema  # noqa: PLC0415 - other aliases need none of it
+
+        self.compatibility = "postgresql"
+        self.features_class = features.DatabaseFeatures
+        self.ops_class = operations.DatabaseOperations
+        self.SchemaEditorClass = schema.DatabaseSchemaEditor
 
     @cached_property
     def wrap_database_errors(self) -> ErrorWrapper:

@@ -4,7 +4,7 @@ Each ``*_SINCE`` constant is the first version with a feature. No member uses a 
 version, which ``node/protocol.py`` decides.
 """
 
-OLDEST, NEWEST = 1, 5
+OLDEST, NEWEST = 1, 6
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -69,3 +69,8 @@ TABLE_DIGESTS_SINCE = 5
 """A transaction whose changed rows cannot be recorded may carry a digest of whole tables."""
 ROW_LOCKS_SINCE = 5
 """A transaction can publish row locks, and a direct write that could meet one is not executed."""
+
+# Version 6
+
+POSTGRESQL_FUNCTIONS_SINCE = 6
+"""Writes and the schema may call the SQL functions `pg1_*`, which compute PostgreSQL's answers."""

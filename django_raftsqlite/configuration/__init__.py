@@ -26,7 +26,14 @@ from .members import LOCALHOST, read_discovery, read_join, read_learner, read_me
 from .paths import read_mode, read_name
 from .purposes import holds_cache
 from .security import check_security, read_credentials
-from .sql import read_init_commands, read_isolation_level, read_level, read_registrars, read_transaction_mode
+from .sql import (
+    read_compatibility,
+    read_init_commands,
+    read_isolation_level,
+    read_level,
+    read_registrars,
+    read_transaction_mode,
+)
 from .values import (
     read_bytes,
     read_entries,
@@ -58,6 +65,7 @@ class Configuration:
     secret_files: tuple[Path, ...] = ()
     slow_statement: float | None = None
     read_committed: bool = False
+    compatibility: str = "sqlite"
 
 
 def configure(
@@ -159,7 +167,9 @@ def _read_own(given: Given) -> Configuration:
         founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )
     max_staleness = read_seconds(given, "max_staleness")
-    read_committed = read_isolation_level(given) == "read committed"
+    compatibility = read_compatibility(given)
+    default_isolation = "read committed" if compatibility == "postgresql" else "serializable"
+    read_committed = read_isolation_level(given, default_isolation) == "read committed"
     return Configuration(
         node,
         Freshness(read_level(given, "leader" if read_committed else "local"), max_staleness),
@@ -168,4 +178,5 @@ def _read_own(given: Given) -> Configuration:
         tuple(secrets.files) if secrets else (),
         slow_statement=None if given.option("slow_statement") is None else read_seconds(given, "slow_statement"),
         read_committed=read_committed,
+        compatibility=compatibility,
     )

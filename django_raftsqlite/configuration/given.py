@@ -25,6 +25,7 @@ OPTIONS = (
     "max_staleness",
     "timeout",
     "lease_timeout",
+    "compatibility",
     "isolation_level",
     "transaction_mode",
     "slow_statement",

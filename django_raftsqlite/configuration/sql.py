@@ -11,6 +11,7 @@ from django.utils.module_loading import import_string
 
 from ..common.wording import kind, listed, suggest
 from ..dbapi.freshness import LEVELS, Level
+from ..postgresql import functions as postgresql_functions
 from ..sqlite.determinism.functions import Registrar
 from .given import Given
 
@@ -19,12 +20,27 @@ if TYPE_CHECKING:
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
 ISOLATION_LEVELS = ("serializable", "read committed")
+COMPATIBILITIES = ("sqlite", "postgresql")
 
 
-def read_isolation_level(given: Given) -> str:
+def read_compatibility(given: Given) -> str:
+    """Return the database whose answers the ORM gives: one of COMPATIBILITIES."""
+    value = given.option("compatibility")
+    if value is None or value in COMPATIBILITIES:
+        return value or "sqlite"
+    given.problem(
+        "E007",
+        "compatibility",
+        f"is {value!r}.{suggest(str(value).lower(), COMPATIBILITIES)}",
+        'Write "sqlite", which is the default, or "postgresql".',
+    )
+    return "sqlite"
+
+
+def read_isolation_level(given: Given, default: str) -> str:
     """Return one of ISOLATION_LEVELS. The option may also be a member of psycopg's ``IsolationLevel``."""
     value = given.option("isolation_level")
-    level = value.name if isinstance(value, Enum) else "serializable" if value is None else str(value)
+    level = value.name if isinstance(value, Enum) else default if value is None else str(value)
     level = " ".join(level.replace("_", " ").lower().split())
     if level in ISOLATION_LEVELS:
         return level
@@ -98,8 +114,9 @@ def read_registrars(given: Given) -> tuple[Registrar, ...]:
 
 
 def register_django_functions(registry: FunctionRegistry) -> None:
-    """Register the functions of Django's sqlite3 backend: date arithmetic, REGEXP, statistics, and so on."""
+    """Register the functions of Django's sqlite3 backend, such as REGEXP, and those for PostgreSQL's answers."""
     register(registry)
+    postgresql_functions.register(registry)
 
 
 def load_functions(path: object) -> Registrar:

@@ -50,6 +50,7 @@ _BY_KIND: dict[str, type[Error]] = {
     "binding": ProgrammingError,
     "unicode": OperationalError,
     "function": OperationalError,
+    "data": DataError,
     "unsupported": NotSupportedError,
 }
 

@@ -6,6 +6,7 @@ import re
 
 import apsw
 
+from ..exceptions import DataError, NotSupportedError
 from .free_space import described
 
 
@@ -14,7 +15,7 @@ class StatementError(Exception):
 
     ``code`` is SQLite's extended result code, or 0 if the error is not SQLite's, as when a parameter cannot be bound.
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
-    ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
+    ``"unicode"``, ``"overflow"``, ``"function"``, ``"data"`` and ``"unsupported"``.
     """
 
     def __init__(self, code: int, message: str, kind: str = "sqlite") -> None:
@@ -111,6 +112,8 @@ def convert_error(exc: BaseException) -> StatementError:
 def _converted(exc: Exception) -> StatementError:
     # Check for a user function first, because a function may raise the same exceptions as APSW's parameter binding.
     function = user_function(exc)
+    if function is not None and function.startswith(POSTGRESQL_PREFIX) and type(exc) in _REPORTED:
+        return StatementError(0, str(exc), _REPORTED[type(exc)])
     if function is not None:
         message = f"user-defined function {function} raised {_described(exc)}"
         return StatementError(apsw.SQLITE_ERROR, message, "function")
@@ -124,6 +127,11 @@ def _converted(exc: Exception) -> StatementError:
             return StatementError(0, f"no value for parameter {exc}" if isinstance(exc, KeyError) else str(exc), kind)
     return StatementError(apsw.SQLITE_ERROR, _described(exc), "function")
 
+
+POSTGRESQL_PREFIX = "pg1_"
+"""The beginning of the names of the SQL functions that compute PostgreSQL's answers."""
+_REPORTED: dict[type[Exception], str] = {DataError: "data", NotSupportedError: "unsupported"}
+"""The exceptions of those functions that reach the application as they are, each with its kind."""
 
 _OF_TEMPORARY_FILES = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_GETTEMPPATH})
 """The error codes of a statement that finds no disk space, or no folder, for temporary files."""

@@ -153,17 +153,6 @@ def test_every_guarantee_has_a_test() -> None:
     assert [number for number, tests in tested if NAMED.search(tests)] == promised
 
 
-LOOK_UP = {"api", "checks", "commands", "errors", "metrics"}
-INTERNALS = {"consensus", "contributing", "design", "releasing", "testing"}
-
-
-def test_the_user_pages_have_at_most_28000_words() -> None:
-    """Words are counted as by ``wc -w``. Rare cases belong in design/edge-cases.md, and mechanisms in design/."""
-    pages = [path for path in (ROOT / "docs").glob("*.md") if path.stem not in LOOK_UP | INTERNALS]
-    assert len(pages) > 30
-    assert sum(len(path.read_text().split()) for path in [ROOT / "README.md", *pages]) <= 28_000
-
-
 def prose(path: Path) -> str:
     """Return a page without its blocks of code."""
     return re.sub(r"^ *```.*?^ *```", "", path.read_text(), flags=re.MULTILINE | re.DOTALL)

@@ -14,6 +14,7 @@ import apsw
 
 from ...exceptions import OperationalError
 from ..entry import Counts
+from ..errors import POSTGRESQL_PREFIX
 from . import clock
 from .extensions import Extension, Library, SetupResult, install
 from .names import Names, registrations, scan, without_kind
@@ -60,7 +61,9 @@ class FunctionRegistry:
         """The names of the functions, collations and modules that the project or an extension added, not Django."""
         loaded = frozenset(without_kind(name) for extension in self.extensions for name in extension.names)
         return loaded.union(
-            name for (name, _), registered in self._names.items() if name not in _OURS and not _is_djangos(registered)
+            name
+            for (name, _), registered in self._names.items()
+            if name not in _OURS and not name.startswith(POSTGRESQL_PREFIX) and not _is_djangos(registered)
         )
 
     def create_function(

@@ -1,0 +1,10 @@
+"""PostgreSQL's answers to ORM calls, for an alias with ``OPTIONS["compatibility"] = "postgresql"``.
+
+Everything happens where Django writes SQL. Such an alias has its own features, operations, schema editor and
+compilers, so no class of Django is patched, and other aliases are unaffected.
+
+- ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
+- ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
+- ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
+- ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
+"""

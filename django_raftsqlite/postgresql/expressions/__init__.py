@@ -1,0 +1,1 @@
+"""The translations of the expressions and lookups of ``django.db.models``."""

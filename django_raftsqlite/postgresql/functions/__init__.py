@@ -1,0 +1,25 @@
+"""The SQL functions that compute PostgreSQL's answers. No module here imports Django.
+
+Every node registers these functions, whatever its settings. Logs and schemas name them, and are replayed years later
+and on other versions of Python. So the results of a released function never change: a correction gets a new name,
+which begins with `pg2_` instead of `pg1_`. For the same reason, no function may use Python's Unicode tables.
+
+A function reports a bad value by raising DataError, and a case that is not implemented by raising NotSupportedError,
+both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exception of the same name.
+"""
+
+from __future__ import annotations
+
+from types import ModuleType
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ...sqlite.determinism.functions import FunctionRegistry
+
+_MODULES: Final[tuple[ModuleType, ...]] = ()
+
+
+def register(registry: FunctionRegistry) -> None:
+    """Register all functions on one connection."""
+    for module in _MODULES:
+        module.register(registry)
