@@ -115,6 +115,9 @@ class Unavailable(OperationalError):
     ================  ====================================================================================
     """
 
+    long_outage = False
+    """Whether the node has been without a working leader for so long that its calls no longer wait for one."""
+
     def __init__(
         self,
         message: str,

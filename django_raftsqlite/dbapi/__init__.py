@@ -4,7 +4,7 @@
 - ``executor.py``: routes each statement to a local reader, to the open transaction, or to the node.
 - ``reading.py``: runs reads on this node's file, and streams long results.
 - ``freshness.py``: the read levels, and the wait that each level requires.
-- ``transaction.py``: a transaction from BEGIN to COMMIT.
+- ``transaction.py``: a transaction from BEGIN to COMMIT, with its modes and a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
 - ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
 - ``read_committed.py``: the transaction that locks its rows. ``row_claim.py`` renews the locks, and waits for others.

@@ -265,9 +265,10 @@ class Connection:
     def isolation_level(self) -> str | None:
         """None for autocommit. Otherwise, a transaction begins implicitly before INSERT, UPDATE, DELETE and REPLACE.
 
-        Assigning None commits an open transaction, as in :mod:`sqlite3`.
+        Assigning None commits an open transaction, as in :mod:`sqlite3`. Despite its name, which is sqlite3's, the
+        value is only the word that follows BEGIN. :attr:`read_committed` chooses the isolation level.
         """
-        return self._executor.isolation_level
+        return self._executor.begin_word
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
@@ -276,7 +277,7 @@ class Connection:
             self.commit()
         elif level.upper() not in _ISOLATION_LEVELS:
             raise ValueError("isolation_level string must be '', 'DEFERRED', 'IMMEDIATE', or 'EXCLUSIVE'")
-        self._executor.isolation_level = level
+        self._executor.begin_word = level
 
     @property
     def text_factory(self) -> type[str]:

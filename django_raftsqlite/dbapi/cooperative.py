@@ -24,7 +24,7 @@ from .freshness import expire_barriers
 from .pinning import Pins, reservation
 from .reading import Readers
 from .row_claim import RETRY_SECONDS, RowClaim, still_locked
-from .transaction import Transaction
+from .transaction import Mode, State, Transaction
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
@@ -34,7 +34,7 @@ class CooperativeTransaction(Transaction):
     """A transaction that steps aside (releases its turn to write) when the host asks, or to wait for a row lock.
 
     The host asks when the transaction has been idle while other writers wait, and before the host exits. A
-    ``concurrent`` transaction may be idle for milliseconds, and any other for ``lease_timeout``.
+    concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``.
 
     The next statement rebases the transaction, which must then return the same ids for its new rows. So a turn ends
     with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
@@ -53,38 +53,35 @@ class CooperativeTransaction(Transaction):
         readers: Readers,
         timeout: float,
         *,
-        concurrent: bool = False,
         patient: bool = True,
         must_stay: Callable[[], bool] = lambda: False,
         **options: Any,
     ) -> None:
         super().__init__(node, readers, timeout, **options)
-        if not self.immediate:
-            pause = FIRST_PAUSE_SECONDS if concurrent else node.config.lease_timeout or inf
+        if self.mode is not Mode.IMMEDIATE:
+            pause = FIRST_PAUSE_SECONDS if self.mode.is_concurrent else node.config.lease_timeout or inf
             self._allowance = self._allowance._replace(step_aside=pause)
-        self._concurrent = concurrent
         self._patient = patient
         self._longest_wait = timeout + (node.config.apply_timeout if patient else 0.0)
         self._must_stay = must_stay
         self._thread = "", ""
-        self._given_up_session: WriteSession | None = None
         self._claim: RowClaim | None = None
         self._published: Holder | None = None
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self.step_aside, at_once=self._concurrent)
-        author = super()._author()._replace(watcher=watcher.id, exclusive=self.immediate and self._patient)
+        watcher.watch(self._id, self.step_aside, at_once=self.mode.is_concurrent)
+        exclusive = self.mode is Mode.IMMEDIATE and self._patient
+        author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
 
     def _saw_the_newest(self) -> bool:
         # After a step aside, the session's base belongs to the reservation of ids, not to the script.
-        has_turn = self.session is None or self.session is not self._given_up_session
-        return has_turn and self._claim is None and super()._saw_the_newest()
+        return self.state is not State.STEPPED_ASIDE and self._claim is None and super()._saw_the_newest()
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
-        if session is self._given_up_session:
+        if self.state is State.STEPPED_ASIDE:
             raise LeaseLost("the transaction has stepped aside")
         release = None if self._claim is None else RowClaimChange(self._id, keep=False)
         session.commit(statements, timeout=self._timeout, fences=self._fences, row_claim=release)
@@ -112,7 +109,7 @@ class CooperativeTransaction(Transaction):
             return
         try:
             session = self.session
-            if session is not None and session is not self._given_up_session and not (self.over or self.lost):
+            if session is not None and self.state is State.HAS_TURN:
                 with suppress(Error, LeaseLost, apsw.Error):
                     self._step_aside(session, max(session.step_aside(), at_least))
         finally:
@@ -125,7 +122,7 @@ class CooperativeTransaction(Transaction):
         pins = self._pins() if urgency is Urgency.NOW or self._can_return() else None
         if pins is not None and (urgency is Urgency.NOW or pins.complete):
             self._end_turn(session, pins)
-        elif self._concurrent:
+        elif self.mode.is_concurrent:
             self.lock()
         else:
             self._allow(self._allowance._replace(step_aside=inf))
@@ -142,8 +139,9 @@ class CooperativeTransaction(Transaction):
         return None
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        self._row_deadline = min(self._row_deadline, monotonic() + self._longest_wait)
-        if monotonic() >= self._row_deadline:
+        if self._row_deadline is None:
+            self._row_deadline = monotonic() + self._longest_wait
+        if not self._has_time_for_rows():
             raise still_locked(blocked.by)
         with suppress(LeaseLost, HostLost):
             session.step_aside()
@@ -157,8 +155,8 @@ class CooperativeTransaction(Transaction):
 
     def _end_turn(self, session: WriteSession, pins: Pins, blocked: RowLocked | None = None) -> bool:
         """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
-        self._given_up_session = session
-        if self._concurrent and self._allowance.step_aside < inf:
+        self._ended_session = session
+        if self.mode.is_concurrent and self._allowance.step_aside < inf:
             self._allowance = self._allowance._replace(
                 step_aside=min(2 * self._allowance.step_aside, MAX_PAUSE_SECONDS)
             )

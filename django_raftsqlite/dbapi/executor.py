@@ -41,7 +41,7 @@ from .functions import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .read_committed import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
-from .transaction import Transaction
+from .transaction import Mode, Transaction
 from .types import adapt_all
 
 
@@ -50,7 +50,8 @@ class Executor:
 
     Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
     statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction. ``functions`` tracks
-    which SQLite connections have a given function, collation or module.
+    which SQLite connections have a given function, collation or module. ``begin_word`` follows the BEGIN of a
+    transaction that begins implicitly, and is None in autocommit mode.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Executor:
         self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
         self.timeout = timeout
         self.transaction: Transaction | None = None
-        self.isolation_level: str | None = None
+        self.begin_word: str | None = None
         self.functions = Functions(readers)
         self.trace: Callable[[str], object] | None = None
         self.write_observers: list[Callable[[str], object]] = []
@@ -124,9 +125,9 @@ class Executor:
         if self.transaction is None and classified.for_update:
             # A lock that ends with the statement is useless, so begin a transaction unless in autocommit mode.
             # sqlite3 has no locking read, and so no such rule.
-            if self.isolation_level is None:
+            if self.begin_word is None:
                 return self._read_locked(sql, parameters, classified)
-            self._begin(self.isolation_level or self._transaction_mode)
+            self._begin(self.begin_word or self._transaction_mode)
         transaction = self.transaction
         if transaction is not None:
             if transaction.lost is not None and classified.kind is not Kind.ROLLBACK:
@@ -193,7 +194,8 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        if transaction.session is not None or classified.for_update or transaction.immediate:
+        needs_turn = classified.for_update or transaction.mode is Mode.IMMEDIATE
+        if transaction.session is not None or needs_turn:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.takes_locks:
             transaction.lock()
@@ -202,7 +204,7 @@ class Executor:
                 empty = self._lock_unless_empty(transaction, sql, parameters, classified)
                 if empty is not None:
                     return empty
-        elif classified.for_update or transaction.immediate:
+        elif needs_turn:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
             if self._reads is not None:
@@ -282,8 +284,8 @@ class Executor:
         for observer in self.write_observers:
             observer(sql)
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)
-        if self.transaction is None and self.isolation_level is not None and classified.dml:
-            self._begin(self.isolation_level or self._transaction_mode)
+        if self.transaction is None and self.begin_word is not None and classified.dml:
+            self._begin(self.begin_word or self._transaction_mode)
         transaction = self.transaction
         if transaction is None:
             return self._submit(sql, parameters, classified)
@@ -377,7 +379,7 @@ class Executor:
         if the caller should run the write again.
         """
         allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
-        transaction = self.transaction = self._new(CooperativeTransaction, allowance=allowance)
+        transaction = self.transaction = self._new(Mode.DEFERRED, allowance=allowance)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:
@@ -422,7 +424,7 @@ class Executor:
     def _local(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction = self.transaction
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
-            if transaction.immediate:
+            if transaction.mode is Mode.IMMEDIATE:
                 transaction.write(self._pragmas, reason=sql)
             if transaction.session is not None or transaction.in_savepoint:
                 raise NotSupportedError(
@@ -481,20 +483,25 @@ class Executor:
         self._begin(classified.begin_mode or "")
         return Answer()
 
-    def _begin(self, mode: str = "", *, implicit: bool = False) -> None:
-        immediate = mode.upper() in {"IMMEDIATE", "EXCLUSIVE"}
-        if self.read_committed and not self._has_row_locks:
-            self._has_row_locks = read_protocol(self._readers.idle().connection) >= ROW_LOCKS_SINCE
-            immediate = immediate or not self._has_row_locks
-        kind = ReadCommittedTransaction if self.read_committed and not immediate else CooperativeTransaction
-        concurrent = not immediate and (self.read_committed or mode.upper() == "CONCURRENT")
-        transaction = self._new(kind, implicit=implicit, immediate=immediate, concurrent=concurrent)
+    def _begin(self, word: str = "", *, implicit: bool = False) -> None:
+        transaction = self._new(self._mode_for(word.upper()), implicit=implicit)
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
         self.transaction = transaction
 
-    def _new(self, kind: type[CooperativeTransaction], **options: Any) -> Transaction:
+    def _mode_for(self, word: str) -> Mode:
+        """Return the mode of a transaction that begins with ``BEGIN word``."""
+        if word in {"IMMEDIATE", "EXCLUSIVE"}:
+            return Mode.IMMEDIATE
+        if not self.read_committed:
+            return Mode.CONCURRENT if word == "CONCURRENT" else Mode.DEFERRED
+        if not self._has_row_locks:
+            self._has_row_locks = read_protocol(self._readers.idle().connection) >= ROW_LOCKS_SINCE
+        return Mode.READ_COMMITTED if self._has_row_locks else Mode.IMMEDIATE
+
+    def _new(self, mode: Mode, **options: Any) -> Transaction:
+        kind = ReadCommittedTransaction if mode is Mode.READ_COMMITTED else CooperativeTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        return kind(self._node, self._readers, self.timeout, **options)
+        return kind(self._node, self._readers, self.timeout, mode=mode, **options)
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""

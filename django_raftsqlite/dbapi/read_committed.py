@@ -52,13 +52,11 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
         latest = self._latest_deadline(deadline)
         while True:
-            halfway = (monotonic() + deadline) / 2
             try:
                 return super()._begin(deadline, nowait=nowait and not self.takes_locks)
             except (LeaseTimeout, Unavailable) as error:
                 # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
-                # So is one that ends early, because the node has long been without a working leader.
-                down = isinstance(error, Unavailable) and (error.reason != "too slow" or monotonic() < halfway)
+                down = isinstance(error, Unavailable) and (error.reason != "too slow" or error.long_outage)
                 if nowait and self.takes_locks and not down:
                     why = str(error).removeprefix("database is locked: ")
                     raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error

@@ -1,4 +1,19 @@
-"""A transaction from BEGIN to COMMIT: a read snapshot that becomes a write session at its first write."""
+"""A transaction from BEGIN to COMMIT: a read snapshot that becomes a write session at its first write.
+
+These are the values of :class:`State`::
+
+                 a read                  a write, or a locking read
+    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_TURN ◄─────────────┐
+                │                                            ▲  │ │                │ rebase
+                └────────────────────────────────────────────┘  │ └► STEPPED_ASIDE ┤
+                  a write, a locking read, or any statement     │    (idle)        │
+                  in the mode IMMEDIATE                         └► WAITS_FOR_ROW ──┘
+
+    any state ── a failed rebase, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
+    any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
+
+A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY while it reads.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +23,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
@@ -30,6 +46,43 @@ _STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before o
 _LARGEST_SEED = 2**63 - 1
 
 
+class Mode(Enum):
+    """How a transaction shares the write lease. All modes but READ_COMMITTED are serializable."""
+
+    DEFERRED = auto()
+    """The first write takes the turn. The transaction steps aside when it has been idle for ``lease_timeout``."""
+    CONCURRENT = auto()
+    """The first write takes the turn. The transaction steps aside when it has been idle for milliseconds."""
+    IMMEDIATE = auto()
+    """The first statement takes the turn, and the transaction keeps it while idle. BEGIN EXCLUSIVE means the same."""
+    READ_COMMITTED = auto()
+    """The transaction steps aside as a concurrent one does, but locks its rows instead of checking its reads."""
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether a transaction steps aside after milliseconds."""
+        return self in (Mode.CONCURRENT, Mode.READ_COMMITTED)
+
+
+class State(Enum):
+    """Where a transaction is between BEGIN and its end."""
+
+    EMPTY = auto()
+    """The transaction has neither a snapshot nor a write session."""
+    SNAPSHOT = auto()
+    """The transaction reads from a snapshot of this node's file."""
+    HAS_TURN = auto()
+    """The transaction runs on scratch. If the host has revoked the turn, the next statement finds that out."""
+    STEPPED_ASIDE = auto()
+    """The transaction has ended its turn, and its next statement rebases it."""
+    WAITS_FOR_ROW = auto()
+    """A statement or COMMIT has met a row lock, and runs again when the row is free."""
+    LOST = auto()
+    """A failure has rolled the transaction back, and only ROLLBACK is accepted."""
+    OVER = auto()
+    """The lease is released, and the connection is in autocommit mode again."""
+
+
 class Savepoint(NamedTuple):
     """An open savepoint. ``name`` is in lower case, and ``mark`` counts the transaction's writes that precede it."""
 
@@ -40,24 +93,21 @@ class Savepoint(NamedTuple):
 class Transaction(ABC):
     """One transaction of one Connection, used under the Connection's lock.
 
-    A transaction starts *empty*, may then hold a read *snapshot* (``reader`` is set, and ``base`` identifies the
-    state), and finally a *write session* (``session`` is set, and the snapshot is closed). If the session becomes
-    invalid (the state, the leader or the host changed, or the lease was recalled), the transaction is *rebased*: the
-    script runs again on the newest state, and the transaction continues if all results are the same.
+    ``reader`` holds the snapshot, which ``base`` identifies, until the write ``session`` replaces it. If the session
+    becomes invalid (the database, the leader or the host changed, or the lease was recalled), the transaction is
+    *rebased*: the script runs again on the newest state, and the transaction continues if all results are the same.
 
     Invariants: ``_script`` holds every result that the application saw, in order. ``_net`` holds the statements that
-    COMMIT sends, and never a write that was rolled back. Once ``lost`` is set, only a rollback is accepted. Once
-    ``over`` is true, the Connection is in autocommit mode again and the lease is released. ``committed`` is true if
-    the transaction has committed a change, and ``defines`` if the transaction has run a schema change.
+    COMMIT sends, and never a write that was rolled back. ``lost`` is the failure that led to the state LOST.
+    ``committed`` is true if the transaction has committed a change, and ``defines`` if it has run a schema change.
 
     The node may end a snapshot that is too old. The next read then fails, a write rebases the transaction, and COMMIT
     ends the transaction normally.
 
-    ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``immediate``
-    means that the first read or write takes the lease (BEGIN IMMEDIATE and EXCLUSIVE). ``allowance`` limits how long
-    the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The functions in
-    ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state on which a
-    statement ran on scratch, and ``new_rows`` has the ids that the transaction was given.
+    ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``allowance``
+    limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
+    functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
+    on which a statement ran on scratch, and ``new_rows`` has the ids that the transaction was given.
     """
 
     takes_locks = False
@@ -68,8 +118,8 @@ class Transaction(ABC):
         readers: Readers,
         timeout: float,
         *,
+        mode: Mode = Mode.DEFERRED,
         implicit: bool = False,
-        immediate: bool = False,
         allowance: Allowance | None = None,
         fences: Sequence[Fence] = (),
     ) -> None:
@@ -81,7 +131,7 @@ class Transaction(ABC):
         self._seed = secrets.randbits(63)
         self._id = f"{self._seed & 0xFFFFFFFF:08x}"
         self._began = monotonic()
-        self.immediate = immediate
+        self.mode = mode
         self._fences = fences
         self.reader: Reader | None = None
         self.base: Base | None = None
@@ -93,19 +143,34 @@ class Transaction(ABC):
         self.at_end: list[Callable[[], object]] = []
         self.defines = False
         self.defer_foreign_keys = False
-        self._given_up: str | None = None
+        self._snapshot_lost: str | None = None  # why the node ended the snapshot
+        self._ended_session: WriteSession | None = None  # the session whose turn ended by stepping aside
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
         self._reason = self._latest = ""
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
-        self._row_deadline = inf  # when the current statement gives up waiting for row locks
+        self._row_deadline: float | None = None  # set once the current statement has met a row lock
+        self._waits_for_row = False
         self.seen: Base | None = None
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
-        if immediate:
+        if mode is Mode.IMMEDIATE:
             self.lock()
+
+    @property
+    def state(self) -> State:
+        """The transaction's state."""
+        if self.over:
+            return State.OVER
+        if self.lost is not None:
+            return State.LOST
+        if self._waits_for_row:
+            return State.WAITS_FOR_ROW
+        if self.session is not None:
+            return State.STEPPED_ASIDE if self.session is self._ended_session else State.HAS_TURN
+        return State.EMPTY if self.reader is None else State.SNAPSHOT
 
     def _moment(self) -> tuple[int, int]:
         """Return the current time in milliseconds and a random seed, which make the next statement repeatable.
@@ -130,7 +195,7 @@ class Transaction(ABC):
 
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
-        self.immediate = True
+        self.mode = Mode.IMMEDIATE
         self._allow(Allowance(idle=inf))
 
     def lock(self) -> None:
@@ -164,9 +229,9 @@ class Transaction(ABC):
 
         Raise TransactionConflict if the node has ended the transaction's earlier snapshot for being too old.
         """
-        if self._given_up is not None:
+        if self._snapshot_lost is not None:
             conflict = TransactionConflict(
-                f"the transaction was rolled back: {self._given_up}; it can be retried as a whole"
+                f"the transaction was rolled back: {self._snapshot_lost}; it can be retried as a whole"
             )
             self._lose(conflict)
             raise conflict
@@ -184,7 +249,7 @@ class Transaction(ABC):
 
         The next read that needs the snapshot fails with the reason ``why``.
         """
-        self._given_up = why
+        self._snapshot_lost = why
         self._close_snapshot(undo=True)
 
     def record(self, sql: str, parameters: Parameters, counts: Counts | None) -> Read:
@@ -319,7 +384,9 @@ class Transaction(ABC):
         while True:
             try:
                 if isinstance(cause, RowLocked):
+                    self._waits_for_row = True
                     self._wait_for_row(session, cause)
+                    self._waits_for_row = False
                     deadline = monotonic() + self._timeout
                 if type(cause) is Moved:
                     session.resume()
@@ -337,9 +404,11 @@ class Transaction(ABC):
                 raise _not_in_time(error) from error
             except BaseException as error:
                 session.rollback()
-                if isinstance(error, LeaseTimeout) and monotonic() < self._row_deadline:
+                if isinstance(error, LeaseTimeout) and self.state is not State.WAITS_FOR_ROW:
                     raise _not_in_time(error) from error
                 raise
+            finally:
+                self._waits_for_row = False
             self._script_base = session.base
             return session
 
@@ -392,7 +461,7 @@ class Transaction(ABC):
         conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
-        self._latest, self._row_deadline, self.inserted = sql, inf, None
+        self._latest, self._row_deadline, self.inserted = sql, None, None
         try:
             result = self._run(statement, nowait=nowait)
         except StatementError as error:
@@ -501,7 +570,7 @@ class Transaction(ABC):
     def commit(self) -> None:
         """Run COMMIT. This ends the transaction, unless a deferred foreign key violation raises IntegrityError."""
         self.check()
-        self._latest, self._row_deadline = "COMMIT", inf
+        self._latest, self._row_deadline = "COMMIT", None
         changed = any(step.undone and step.sent for step in self._net)
         try:
             if changed or not self._saw_the_newest():
@@ -542,11 +611,15 @@ class Transaction(ABC):
                 if monotonic() >= self._latest_deadline(deadline) and not isinstance(error, RowLocked):
                     raise _not_in_time(error) from error
                 self._rebase(error)
-                if monotonic() < self._row_deadline < inf:  # a wait for a row has a limit of its own
+                if self._has_time_for_rows():
                     deadline = monotonic() + self._timeout
             else:
                 self.seen = None
                 return
+
+    def _has_time_for_rows(self) -> bool:
+        """Return whether the current statement has met a row lock, and is within the limit for such waits."""
+        return self._row_deadline is not None and monotonic() < self._row_deadline
 
     @abstractmethod
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:

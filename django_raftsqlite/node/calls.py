@@ -567,6 +567,7 @@ class Calls:
     def _unavailable(self, what: str) -> Unavailable:
         if self._applier.stuck is not None:
             return stuck(self._applier.stuck)
-        return unavailable(
-            what, self.view, self.config.address, self._busy.anywhere(), self._member_reports.lacking()
-        )
+        lacking = self._member_reports.lacking()
+        error = unavailable(what, self.view, self.config.address, self._busy.anywhere(), lacking)
+        error.long_outage = self._serving.seconds_for_leader(0.0) <= 0
+        return error

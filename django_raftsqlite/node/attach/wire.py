@@ -324,7 +324,7 @@ def encode_error(error: Exception) -> list[Any]:
     if isinstance(error, StatementError):
         return ["error", "StatementError", error.code, error.message, error.kind]
     if isinstance(error, exceptions.Unavailable):
-        return ["error", "Unavailable", str(error), error.reason]
+        return ["error", "Unavailable", str(error), error.reason, error.long_outage]
     if isinstance(error, RowLocked):
         return ["error", "RowLocked", error.wanted, error.granted, error.by]
     for name, known in _NAMED.items():
@@ -341,6 +341,8 @@ def decode_error(answer: list[Any]) -> Exception:
     if name == "RowLocked":
         return RowLocked(*arguments)
     if name == "Unavailable":
-        return exceptions.Unavailable(*arguments)
+        unavailable = exceptions.Unavailable(*arguments[:2])
+        unavailable.long_outage = any(arguments[2:])
+        return unavailable
     error: Exception = _NAMED.get(name, exceptions.OperationalError)(*arguments)
     return error

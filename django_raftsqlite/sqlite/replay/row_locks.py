@@ -69,6 +69,11 @@ class Holder(NamedTuple):
     began: float
     statement: str
 
+    @property
+    def is_admitted(self) -> bool:
+        """Whether the transaction holds or awaits a lock, and so no longer queues for :data:`ADMISSION`."""
+        return bool(self.held) or (self.wanted is not None and self.wanted.mode != ADMISSION)
+
     def holds(self, lock: RowLock) -> bool:
         """Return whether one of the held locks excludes the request ``lock``."""
         if not lock.table:

@@ -67,7 +67,7 @@ class Locking:
         self._locker = locker
         self._holders = holders
         mine = holders.get(locker.transaction)
-        self._admitted = not locker.takes_locks or bool(mine and (mine.held or (mine.wanted and mine.wanted.mode)))
+        self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
         self._references: list[Reference] = []
         self._referring: list[RowLock] = []
         self._selected: list[TableKeys] = []

@@ -9,11 +9,13 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import read_committed, row_claim, transaction
+from django_raftsqlite.dbapi import row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
+from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
+from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay import row_locks
@@ -217,9 +219,9 @@ def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(sit
 
     def time_out(*arguments, **options):
         monkeypatch.setattr(site.node, "begin", begin)
-        now = read_committed.monotonic() + waited * options["timeout"]
-        monkeypatch.setattr(read_committed, "monotonic", lambda: now)
-        raise Unavailable("the write lease was not granted", reason)
+        error = Unavailable("the write lease was not granted", reason)
+        error.long_outage = not waited
+        raise wire.decode_error(wire.encode_error(error))
 
     monkeypatch.setattr(site.node, "begin", time_out)
     with suppress(Unavailable):
@@ -241,6 +243,25 @@ def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site,
     monkeypatch.setattr(site.node, "begin", late_and_lost)
     holder.commit()
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(1,)]
+
+
+def test_a_transaction_passes_through_the_states_that_are_drawn(site):
+    connection = site.connect()
+    connection.execute("BEGIN CONCURRENT")
+    opened = connection.transaction
+    states = [opened.state]
+    for step in ("SELECT n FROM item", SECOND):
+        connection.execute(step).fetchall()
+        states.append(opened.state)
+    holder = site.begin(FIRST)
+    states.append(opened.state)
+    waiter = site.start(connection.execute, FIRST)
+    states.append(opened.state)
+    holder.commit()
+    assert isinstance(waiter.exception(), TransactionConflict)  # the row that it had read has changed
+    states.append(opened.state)
+    connection.rollback()
+    assert [*states, opened.state] == list(State)
 
 
 def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):
