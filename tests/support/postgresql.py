@@ -16,10 +16,10 @@ from benchmarks.postgresql import PostgresqlGroup, installed_programs
 class Postgresql(PostgresqlGroup):
     """A server on which each test can have a database of its own."""
 
-    def new_database(self) -> dict[str, str]:
+    def new_database(self, locale: str = "C") -> dict[str, str]:
         """Create an empty database, and return its entry for Django's ``DATABASES``."""
         name = f"test_{secrets.token_hex(4)}"
-        self._ask(f"create database {name}")
+        self._ask(f"create database {name} template template0 locale '{locale}'")
         client = {key: self.environment[f"PG{key}"] for key in ("HOST", "PORT", "USER", "PASSWORD")}
         return {"ENGINE": "django.db.backends.postgresql", "NAME": name, **client}
 

@@ -1,0 +1,113 @@
+"""The differences from PostgreSQL that the manual lists, each with a rule that recognizes it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from django.db import DataError, ProgrammingError
+
+from .databases import Answer
+from .grammar import Tree
+
+
+@dataclass
+class Difference:
+    """A case whose answers differ."""
+
+    tree: Tree
+    expected: Answer
+    seen: Answer
+    answers: Callable[[str], tuple[Answer, Answer]]
+    """Runs other code on the same rows, on PostgreSQL and here."""
+
+    @cached_property
+    def parts(self) -> list[tuple[Tree, Answer, Answer]]:
+        """Each expression in the case, with its values for all rows on PostgreSQL and here."""
+        found = []
+        for part in {each.code: each for each in self.tree.walk() if each.is_expression}.values():
+            code = f"ExpressionWrapper({part.code}, BooleanField())" if part.symbol == "cond" else part.code
+            found.append((part, *self.answers(f"Item.objects.order_by('id').values_list({code}, flat=True)")))
+        return found
+
+    def differs_only(self, accept: Callable[[Any, Any], bool]) -> bool:
+        """Return whether both answers have one shape, and each pair of values is equal or accepted."""
+        return differs_only(self.expected, self.seen, accept)
+
+
+def differs_only(expected: Answer, seen: Answer, accept: Callable[[Any, Any], bool]) -> bool:
+    if expected.error or seen.error:
+        return False
+    return all(repr(left) == repr(right) or accept(left, right) for left, right in _pairs(expected.value, seen.value))
+
+
+def _pairs(left: Any, right: Any) -> Iterator[tuple[Any, Any]]:
+    if isinstance(left, dict) and isinstance(right, dict) and list(left) == list(right):
+        left, right = list(left.values()), list(right.values())
+    if isinstance(left, list) and isinstance(right, list) and len(left) == len(right):
+        for pair in zip(left, right, strict=True):
+            yield from _pairs(*pair)
+    else:
+        yield left, right
+
+
+Rule = Callable[[Difference], bool]
+RULES: dict[str, Rule] = {}
+"""For the first cell of a row in the table of docs/postgresql.md, the rule that recognizes the difference."""
+
+
+def listed(name: str) -> Callable[[Rule], Rule]:
+    """Accept the differences that the decorated rule recognizes."""
+    return lambda rule: RULES.setdefault(name, rule)
+
+
+def listed_kind(difference: Difference) -> str | None:
+    return next((name for name, rule in RULES.items() if rule(difference)), None)
+
+
+@listed("Queries that PostgreSQL rejects")
+def _invalid_on_postgresql(difference: Difference) -> bool:
+    """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping."""
+    return isinstance(difference.expected.error, ProgrammingError)
+
+
+@listed("The last digits of a float")
+def _last_digits(difference: Difference) -> bool:
+    def close(left: Any, right: Any) -> bool:
+        return type(left) is type(right) is float and math.isclose(left, right, rel_tol=1e-13)
+
+    return difference.differs_only(close)
+
+
+@listed("Errors in values that the answer does not need")
+def _order_of_evaluation(difference: Difference) -> bool:
+    """Only one database raises DataError, and some part of the case raises it on both when it runs for all rows.
+
+    A plain selection has no plan to choose, so there an error here must also be PostgreSQL's. This keeps a guard
+    from raising in a branch that Case does not take. PostgreSQL itself computes constants in advance.
+    """
+    errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
+    if not any(isinstance(error, DataError) for error in errors):
+        return False
+    planned = (
+        "filter",
+        "exclude",
+        "Subquery",
+        "Q(",
+        "Window(",
+        "[:",
+        "[2:",
+        "[7:",
+        "count()",
+        "exists()",
+        "distinct",
+    )
+    if difference.expected.error is None and not any(word in difference.tree.code for word in planned):
+        return False
+    return any(
+        isinstance(expected.error, DataError) and isinstance(seen.error, DataError)
+        for _, expected, seen in difference.parts
+    )
