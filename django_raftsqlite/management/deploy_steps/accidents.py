@@ -9,11 +9,11 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 
 from .commands import STAGE, Failure, execute, parse_json, run
 from .files import digest_of, lines_of, text_of
 from .release import Release
+from .state import Settings, State
 from .variables import parse, unquote
 
 SETTINGS = """
@@ -32,7 +32,7 @@ runpy.run_path("manage.py", run_name="__main__")
 class Accidents:
     """The checks of a staged release. Each raises Failure, unless ``state["flags"]`` has the flag that it names."""
 
-    def __init__(self, release: Release, state: dict[str, Any], user: str) -> None:
+    def __init__(self, release: Release, state: State, user: str) -> None:
         self._release, self._state, self._user = release, state, user
 
     def check_secrets(self) -> None:
@@ -75,7 +75,7 @@ class Accidents:
             if problem and line not in installed:
                 raise Failure(f"{unit.name}, line {number}: {problem}")
 
-    def check_settings(self, new: dict[str, Any], old: dict[str, Any]) -> None:
+    def check_settings(self, new: Settings, old: Settings) -> None:
         """Refuse DEBUG, and static files that were not collected. ``old`` has the installed release's settings."""
         if new["debug"] and not old.get("debug"):
             problem = f"{new['module']} has DEBUG = True, which shows visitors your code and settings"
@@ -95,24 +95,25 @@ class Accidents:
                     return str(path.relative_to(folder))
         return None
 
-    def staged_settings(self) -> dict[str, Any]:
+    def staged_settings(self) -> Settings:
         """Return the new release's settings, or nothing if they do not load outside the project's directory."""
         with TemporaryDirectory(dir=self._release.project / ".venvs") as folder:  # the user cannot read the stage
             run("cp", "--archive", "--reflink=auto", f"{STAGE}/project/.", folder)
             run("chown", "--recursive", self._user, folder)
             return self._settings(Path(folder), Path(self._state["venv"]), self._release.variables())
 
-    def installed_settings(self) -> dict[str, Any]:
+    def installed_settings(self) -> Settings:
         """Return the settings in the project's directory, or nothing if they do not load."""
         project = self._release.project
         return self._settings(project, project / "venv", parse(text_of(self._release.environment)))
 
-    def _settings(self, folder: Path, venv: Path, variables: dict[str, str]) -> dict[str, Any]:
+    def _settings(self, folder: Path, venv: Path, variables: dict[str, str]) -> Settings:
         env = {"PATH": os.environ["PATH"], **{name: unquote(value) for name, value in variables.items()}}
         user = ["setpriv", f"--reuid={self._user}", f"--regid={self._user}", "--init-groups"]
+        found: Settings = {}
         with suppress(ValueError):
-            return dict(parse_json(execute(*user, venv / "bin/python", "-Bc", SETTINGS, cwd=folder, env=env)[1]))
-        return {}
+            found |= parse_json(execute(*user, venv / "bin/python", "-Bc", SETTINGS, cwd=folder, env=env)[1])
+        return found
 
     def _refuse(self, flag: str, problem: str) -> None:
         if flag not in self._state["flags"]:

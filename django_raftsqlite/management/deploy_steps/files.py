@@ -12,9 +12,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 from .commands import STAGE, sync
+from .state import State
 
 
 @dataclass(frozen=True)
@@ -55,20 +56,15 @@ def lines_of(text: str) -> set[str]:
 
 
 class Files:
-    """The files that deploys have installed, and the journal that undoes an unfinished deploy, even after a crash.
-
-    ``state["files"]`` has the digest of each installed file, and ``state["texts"]`` the text of those that people
-    edit. ``state["undo"]`` maps each path that has changed since to its copy in ``previous``, or to None if it is
-    new. ``state["written"]`` has the digests that those paths were given.
-    """
+    """The files that deploys have installed, and the journal that undoes an unfinished deploy, even after a crash."""
 
     def __init__(self, project: Path, user: str) -> None:
         self._project, self._user = project, user
-        self.state: dict[str, Any] = {"files": {}, "texts": {}, "undo": {}, "written": {}}
+        self.state: State = {"files": {}, "texts": {}, "undo": {}, "written": {}}
         with suppress(FileNotFoundError):
             self.state |= json.loads((STAGE / "state.json").read_bytes())
 
-    def save(self, **changes: Any) -> None:
+    def save(self, **changes: Unpack[State]) -> None:
         """Change the state, durably."""
         self.state |= changes
         with (STAGE / "state.new").open("w") as file:
@@ -82,6 +78,10 @@ class Files:
         gone = [path for path in map(Path, {*self.state["files"], *self.state["written"]}) if path not in wanted]
         changed = {path: file for path, file in wanted.items() if self._differs(path, file)}
         return {**{path: None for path in sorted(gone) if digest_of(path)}, **changed}
+
+    def is_new(self, path: Path) -> bool:
+        """Return whether the unfinished deploy has created the path."""
+        return str(path) in self.state["undo"] and self.state["undo"][str(path)] is None
 
     def is_edited(self, path: Path, file: File | None) -> bool:
         """Return whether the path holds something that no deploy has put there, and that ``file`` lacks."""
@@ -107,8 +107,8 @@ class Files:
                 copy = STAGE / "previous" / f"{len(undo)}-{path.name}"[:200] if digest_of(path) else None
                 if copy is not None:
                     self._copy(path, copy)
-                undo[str(path)] = copy and str(copy)
-            written.setdefault(str(path), []).append(file and file.digest())
+                undo[str(path)] = None if copy is None else str(copy)
+            written.setdefault(str(path), []).append(file.digest() if file else None)
         sync(self._project)
         self.save()
         for path, file in changes.items():
@@ -117,27 +117,29 @@ class Files:
             else:
                 self._put(path, file)
 
-    def commit(self, wanted: dict[Path, File], **changes: Any) -> None:
+    def commit(self, wanted: dict[Path, File], **changes: Unpack[State]) -> None:
         """Record the files as installed, and close the journal."""
         files = {str(path): file.digest() for path, file in wanted.items()}
         texts = {str(path): text_of(path) for path, file in wanted.items() if isinstance(file.content, bytes)}
         sync(self._project)
-        self.save(files=files, texts=texts, undo={}, written={}, **changes)
+        self.state |= changes
+        self.save(files=files, texts=texts, undo={}, written={})
 
     def restore(self) -> None:
         """Put the previous files back, and close the journal."""
         undo = self.state["undo"]
         for name in [name for name in undo if undo[name] is None]:
             self._remove(Path(name))
-        for name in [name for name in undo if undo[name] is not None and self._differs_from_copy(name)]:
-            with self._replacing(Path(name)) as draft:
-                self._copy(Path(undo[name]), draft)
+        copies = {Path(name): Path(copy) for name, copy in undo.items() if copy is not None}
+        for path in [path for path in copies if self._differs_from_copy(path, copies[path])]:
+            with self._replacing(path) as draft:
+                self._copy(copies[path], draft)
         sync(self._project)
         with suppress(OSError):  # on a full disk, the next deploy closes the journal
             self.save(undo={}, written={})
 
-    def _differs_from_copy(self, name: str) -> bool:
-        path, copy = Path(name), Path(self.state["undo"][name])
+    @staticmethod
+    def _differs_from_copy(path: Path, copy: Path) -> bool:
         return digest_of(path) != digest_of(copy) or path.lstat().st_mode != copy.lstat().st_mode
 
     @staticmethod

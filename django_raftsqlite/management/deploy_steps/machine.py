@@ -19,6 +19,7 @@ from .commands import ERRORS, STAGE, Failure, execute, parse_json, run, say, syn
 from .files import File, Files, lines_of, text_of
 from .release import Release
 from .service import Service
+from .state import Disturbance
 from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
@@ -68,9 +69,8 @@ class Machine:
         The site's last finished deploy had that ``number``, and the id ``finished``. ``flags`` skip checks.
         """
         self._adopt_first_installation()
-        self._state.update(
-            number=int(number), finished=finished, flags=flags, id=self._release.identity(), disturbed=""
-        )
+        self._state |= {"number": int(number), "finished": finished, "flags": list(flags), "disturbed": ""}
+        self._state["id"] = self._release.identity()
         if not self._state["undo"] or "secrets" not in self._state:
             self._state["secrets"] = self._release.secrets(installed=True)
         self._accidents.check_unit()
@@ -84,7 +84,7 @@ class Machine:
             works = False
         self._state["venv"] = str(venv)
         if not (self._state["undo"] and self._state["upgrade"]):  # a rollback would go back before that upgrade
-            self._state.update(upgrade=old["package"] != new["package"], old_protocol=old["protocol"])
+            self._state |= {"upgrade": old["package"] != new["package"], "old_protocol": old["protocol"]}
         self._create_user()
         if "settings" not in self._state:
             self._state["settings"] = self._accidents.installed_settings()
@@ -170,7 +170,7 @@ class Machine:
     def commit(self, number: str, finished: str) -> None:
         """Close the journal, now that all machines work. A higher ``number`` stops those that missed the deploy."""
         state, marker = self._state, self._release.marker
-        state.update(number=int(number), finished=finished)
+        state |= {"number": int(number), "finished": finished}
         previous, wanted = state["undo"].get(str(self._venv)), self._release.wanted()
         self._files.apply({marker: wanted[marker]})
         old, new = {*state["secrets"].values()}, {*self._release.secrets().values()}
@@ -178,10 +178,9 @@ class Machine:
             # The deploy.sh of 0.3.0 would revert these secrets unchecked. It stops if it cannot write this file.
             (STAGE / "run").unlink(missing_ok=True)
             (STAGE / "run").mkdir()
-        state.update(
-            retired=sorted({*state.get("retired", ()), *old} - new), variables=self._release.owners_variables()
-        )
-        state.update(settings=state["new_settings"], kept=state["keep"], ignored=self._accidents.ignored_files())
+        state["retired"] = sorted({*state.get("retired", ()), *old} - new)
+        state |= {"variables": self._release.owners_variables(), "ignored": self._accidents.ignored_files()}
+        state |= {"settings": state["new_settings"], "kept": state["keep"]}
         self._files.commit(wanted, deployed=self._run_id, deployed_id=state["id"], founder=False, disturbed="")
         if previous is not None:
             keep = {"original", Path(state["venv"]).name, Path(previous).readlink().name}
@@ -317,7 +316,7 @@ class Machine:
 
     def _roll_back(self) -> None:
         undo, disturbed = self._state["undo"], self._state["disturbed"]
-        if disturbed and undo.get(str(self._unit), "") is None:
+        if disturbed and self._files.is_new(self._unit):
             return  # there is no previous release, and the cluster may already count on this node
         if not disturbed and self._service.is_active() and any(self._project in Path(each).parents for each in undo):
             return  # the service runs the code of a cancelled deploy, which this one has not touched
@@ -367,7 +366,7 @@ class Machine:
         if execute("systemctl", verb, self._name)[0]:
             raise Failure(f"systemctl {verb} {self._name} has failed{self._service.journal()}")
 
-    def _disturb(self, how: str) -> None:
-        """Record what this deploy has last done to the service: "pause", "reload", "restart", or nothing."""
+    def _disturb(self, how: Disturbance) -> None:
+        """Record what this deploy has last done to the service."""
         with suppress(OSError):  # a full disk must not keep the service down
             self._files.save(disturbed=how)

@@ -10,6 +10,7 @@ from typing import Any
 
 from .commands import STAGE, Failure
 from .files import File, digest_of, text_of
+from .state import State
 from .variables import parse, unquote
 
 MANAGE = """#!/bin/sh
@@ -28,12 +29,12 @@ HASHED = re.compile(r"[.-]([0-9a-f]{8,}|(?=\w*[0-9A-Z])[\w-]{8})\.")
 
 
 class Release:
-    """The staged release for the machine of ``plan``. ``state`` is that of :class:`.Files`. Raises Failure.
+    """The staged release for the machine of ``plan``. Raises Failure.
 
     A checkout may lack the secrets: ``environment``, the key and the certificates. The installed ones then stay.
     """
 
-    def __init__(self, plan: dict[str, Any], state: dict[str, Any]) -> None:
+    def __init__(self, plan: dict[str, Any], state: State) -> None:
         self._name, self._stem, self._state = plan["name"], plan["stem"], state
         self.project = Path("/srv", self._name)
         self.environment = Path("/etc", self._name, "environment")
@@ -79,7 +80,7 @@ class Release:
 
     def previous_static_files(self, root: str | None) -> list[str]:
         """Return the hashed static files that only the previous release has. Its pages may still ask for them."""
-        kept: list[str] = self._state.get("kept", [])
+        kept = self._state.get("kept", [])
         if self._state["id"] == self._state.get("deployed_id"):
             return kept
         gone = map(Path, self._state["files"].keys() - {*kept, *map(str, self.shipped())})
