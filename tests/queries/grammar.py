@@ -136,7 +136,9 @@ class Grammar:
     def simpler(self, tree: Tree) -> Iterator[Tree]:
         """Yield trees of the same symbol that are smaller, the boldest changes first."""
         below = list(tree.walk())[1:]
-        candidates = [self._smallest[tree.symbol], *(each for each in below if each.symbol == tree.symbol)]
+        candidates = [each for each in below if each.symbol == tree.symbol]
+        if tree.symbol not in {"any.query", "any.write"}:  # another query could fail for another reason
+            candidates.append(self._smallest[tree.symbol])
         for template in self._templates[tree.symbol]:
             # A plainer template around one of the parts, such as a query that only selects one expression.
             if template.family == BASE and len(template.holes) == 1 and not template.leaf:
