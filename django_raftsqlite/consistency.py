@@ -57,7 +57,9 @@ class reads:
       ``"session"`` within a request;
     - ``"request"``: everything that was committed before the request, or the task of ``raft worker``, began;
       elsewhere as ``"leader"``;
-    - ``"leader"``: linearizable (ReadIndex, Raft thesis 6.4).
+    - ``"current"``: linearizable, and normally without any message, as long as the machines' clocks run at nearly
+      the same rate (read leases);
+    - ``"leader"``: linearizable under any clock (ReadIndex, Raft thesis 6.4).
 
     ``reads(session=token)`` is short for ``reads("session", session=token)``. ``using`` names one alias; None means
     all of them, or those that the token covers. The innermost block wins. The level belongs to the task or thread

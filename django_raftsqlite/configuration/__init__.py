@@ -170,9 +170,10 @@ def _read_own(given: Given) -> Configuration:
     compatibility = read_compatibility(given)
     default_isolation = "read committed" if compatibility == "postgresql" else "serializable"
     read_committed = read_isolation_level(given, default_isolation) == "read committed"
+    level = read_level(given, "current" if compatibility == "postgresql" else "leader" if read_committed else "local")
     return Configuration(
         node,
-        Freshness(read_level(given, "leader" if read_committed else "local"), max_staleness),
+        Freshness(level, max_staleness),
         read_transaction_mode(given) or ("CONCURRENT" if read_committed else None),
         read_init_commands(given),
         tuple(secrets.files) if secrets else (),

@@ -12,8 +12,9 @@ from ..node.api import Node
 from ..sqlite.tables import read_base
 from .reading import Readers
 
-Level = Literal["local", "session", "bounded", "request", "leader"]
+Level = Literal["local", "session", "bounded", "request", "current", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
+_LINEARIZABLE = ("current", "leader")
 MIN_WAIT_SECONDS = 0.05
 REUSE_SECONDS = 0.05
 """The time for which a request reuses the leader's answer, so that a view that polls or waits sees newer writes."""
@@ -47,6 +48,7 @@ class Freshness(NamedTuple):
     ``level``
         "local" reads this node's state, regardless of lag. "bounded" includes everything committed more than
         ``max_staleness`` seconds ago. "leader" includes everything committed before the read (linearizable).
+        "current" does so too, but relies on a read lease, and thus on the rates of clocks.
         "request" includes everything committed before :func:`begin_request`, and equals "leader" outside of a
         request. "session" requires only ``seen``.
     ``seen``
@@ -114,7 +116,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     if level == "local":
         return
     deadline = monotonic() + timeout
-    if level == "leader":
+    if level in _LINEARIZABLE:
         node.read_barrier(timeout=timeout)
     elif level == "request":
         _pass_shared_barrier(node, timeout)
@@ -125,7 +127,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     lineage, version, _ = read_base(readers.idle().connection)
     if lineage == seen.lineage and version >= seen.version:
         seen.reached = True
-    elif level == "leader":
+    elif level in _LINEARIZABLE:
         seen.reached = False
     else:
         try:

@@ -84,3 +84,8 @@ def test_a_services_own_transaction_is_serializable(read_committed, elsewhere):
         elsewhere(lambda: Account.objects.create(name="other"))
         Account.objects.create(name="mine")
     assert connection.connection.read_committed
+
+
+def test_the_compatibility_with_postgresql_reads_at_the_level_current_unless_another_is_named() -> None:
+    assert configured(compatibility="postgresql") == (True, "CONCURRENT", "current")
+    assert configured(compatibility="postgresql", reads="leader")[2] == "leader"
