@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -142,6 +142,9 @@ simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0
 
 oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, compared with PostgreSQL: SEEDS=2000 START=0, or SEED=17.
 	$(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0))
+
+queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql", compared with PostgreSQL: SEEDS=50000 START=0 ONLY=text, or SEED=17.
+	$(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY))
 
 oscar: $(INSTALLED)  ## django-oscar's checkout with ATOMIC_REQUESTS on three nodes: one order for each of PURCHASES=200 payments.
 	$(BIN)/python -m tests.django_suite.oscar --purchases $(or $(PURCHASES),200)
