@@ -69,7 +69,8 @@ class Unit:
         runtime = Path("/run", given["RuntimeDirectory"])
         runtime.mkdir(exist_ok=True)
         os.chown(runtime, user.pw_uid, user.pw_gid)
-        variables = variables_in(given["Environment"] + "\n" + Path(given["EnvironmentFile"]).read_text())
+        variables = dict(word.split("=", 1) for word in shlex.split(given["Environment"]))
+        variables |= variables_in(Path(given["EnvironmentFile"]).read_text())
         paths = [each for each in shlex.split(given["ReadWritePaths"]) if each[0] != "-" or Path(each[1:]).exists()]
         writable = [shlex.quote(each.removeprefix("-")) for each in (*paths, str(runtime), "/tmp", "/var/tmp")]
         script = [
@@ -146,15 +147,30 @@ def restart_haproxy() -> None:
     subprocess.run(["haproxy", "-D", "-f", "/etc/haproxy/haproxy.cfg", "-p", pid, *old], check=True)
 
 
+def systemd_run(words: list[str]) -> None:
+    """Run a command with the variables that its options give. The user does not change."""
+    variables = {}
+    while words[0].startswith("--"):
+        option, value = words.pop(0).split("=", 1)
+        if option == "--uid":
+            variables |= {"HOME": pwd.getpwnam(value).pw_dir, "USER": value, "LOGNAME": value}
+        elif option == "--setenv":
+            variables.update([value.split("=", 1)])
+        else:
+            text = Path(value.removeprefix("EnvironmentFile=")).read_text()
+    os.execve(words[0], words, variables | variables_in(text))
+
+
 def main(words: list[str]) -> None:
     match words:
         case ["daemon-reload"] | ["enable", _]:
             pass
         case ["is-active", name]:
             sys.exit(0 if Path(f"/run/{name}.manager").exists() else 3)
-        case ["--quiet", "--pipe", "--wait", "--collect", file, *command]:  # called as systemd-run
-            text = Path(file.removeprefix("--property=EnvironmentFile=")).read_text()
-            os.execve(command[0], command, variables_in(text))
+        case ["show", "--property=Environment", "--value", name]:
+            print(shlex.join(shlex.split(Unit(name.removesuffix(".service")).given["Environment"])))
+        case ["--quiet", "--pipe", "--wait", "--collect", *rest]:
+            systemd_run(rest)
         case ["reload-or-restart", "haproxy"]:
             restart_haproxy()
         case ["start", name] | ["enable", "--now", name]:

@@ -9,21 +9,24 @@ from .test_whole_stack import FIRST, Site, site  # noqa: F401
 
 DEPLOY = "sh machines/deploy.sh --no-start"
 SETTINGS = """
-INSTALLED_APPS = ["django_raftsqlite"]
+INSTALLED_APPS = ["django_raftsqlite", "django.contrib.staticfiles", "shop"]
 DATABASES["default"]["ENGINE"] = "django_raftsqlite"
 DEBUG, STATIC_ROOT, MIDDLEWARE = False, BASE_DIR / "static", []
+STATICFILES_DIRS = [BASE_DIR / "assets"]
 """
 SITE = f"""
 echo 'urlpatterns = []' >shop/urls.py; echo django==5.2 >requirements.txt
-mkdir static; touch static/a.0123456789ab.js
+mkdir assets static; touch static/a.0123456789ab.js assets/site.js; venv/bin/python manage.py collectstatic --noinput
 venv/bin/python manage.py raft init {FIRST}
 echo 'export KEY=leaked' >>machines/environment
+sed -i '/^Environment=/s/$/ "IN_UNIT=two words"/' machines/shop.service
 printf 'local.py\\n*.env\\n' >.gitignore; git init --quiet; git add --all
 """
 ACCIDENTS = {
     "echo DEBUG = True >>shop/settings.py": "shop.settings has DEBUG = True.*--debug",
-    "rm -r static": "lacks all files.*--no-static",
-    "mkdir shop/static; touch shop/static/new.js": "lacks new.js",
+    "rm -r static": "lacks site.js.*--no-static",
+    "echo changed >assets/site.js; mkdir shop/static; touch shop/static/new.js": "lacks site.js, new.js",
+    "echo '+ *.example' >machines/exclude; touch .env .env.example": r"would ship \.env, which.*--secrets",
     "touch shop/local.py": "git ignores shop/local.py.*--ignored-files",
     "echo KEY=leaked >machines/environment": "drop MAIL, bring back an earlier KEY.*--secrets",
     "sed -i '3i Restrat=no' machines/shop.service": "shop.service, line 3: Unknown",
@@ -45,6 +48,9 @@ def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Site) -> No
     site.hosts.write("/root/shop/shop/settings.py", SETTINGS)
     site.type(f"{SITE}{DEPLOY}")
     site.type(f"printf 'KEY=renewed\\nMAIL=1\\n' >machines/environment; mv static/a.* static/b.js; {DEPLOY}")
+    variables = "import os; print(*map(os.environ.get, ['HOME', 'USER', 'IN_UNIT', 'KEY']))"
+    said = site.hosts.run(f'shop-manage shell -v0 -c "{variables}"', on=FIRST)
+    assert said.strip() == "/srv/shop shop two words renewed"
     before = installed()
     assert "a.0123456789ab.js" in before, "the previous release's pages may still ask for it"
 

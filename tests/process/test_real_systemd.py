@@ -104,11 +104,16 @@ def variables_and_edits_on_a_machine(site: DebianSite) -> None:
     site.fails(DEPLOY, "10.0.0.2: edited on this machine: /etc/shop/environment")
     lines = [f'V0="{VALUES[0]}"', f"V1={VALUES[1]}", f'V2="{VALUES[2]}"', "BY_HAND=1", ""]
     site.hosts.write("/root/shop/machines/environment", "\r\n".join(lines))
+    site.hosts.write("/root/shop/machines/shop.service", """[Service]\nEnvironment="V3=a $b 'c'" V0=overridden\n""")
     site.type(DEPLOY)
     service = site.hosts.run("tr '\\0' '\\n' </proc/$(systemctl show -P MainPID shop)/environ", on=FIRST)
     command = site.hosts.run("shop-manage shell -v0 -c 'import os; os.system(\"env\")'", on=FIRST)
     for said in (service, command):
-        assert [value for _, value in sorted(re.findall(r"^V(\d)=(.*)$", said, re.MULTILINE))] == VALUES
+        assert [value for _, value in sorted(re.findall(r"^V(\d)=(.*)$", said, re.MULTILINE))] == [
+            *VALUES,
+            "a $b 'c'",
+        ]
+        assert {"HOME=/srv/shop", "USER=shop", "LOGNAME=shop"} <= set(said.split())
 
 
 def a_new_machine(site: DebianSite) -> None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import glob
 import os
 import re
 import shutil
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,19 +14,9 @@ from .commands import STAGE, Failure, execute, parse_json, run
 from .files import digest_of, lines_of, text_of
 from .release import Release
 from .state import Settings, State
-from .variables import parse, unquote
 
-SETTINGS = """
-import json, os, runpy, django.core.management
-from django.conf import settings as s
-def show(*_):
-    root = os.path.relpath(s.STATIC_ROOT) if s.STATIC_ROOT else ".."
-    root = None if root.startswith("..") else root
-    print(json.dumps({"module": s.SETTINGS_MODULE, "debug": bool(s.DEBUG), "static": root}))
-django.core.management.execute_from_command_line = show
-runpy.run_path("manage.py", run_name="__main__")
-"""
-"""Prints some settings as manage.py finds them. It loads no application, and so opens no database."""
+SECRET = re.compile(r"\.env(\..*)?|.*\.key|id_(rsa|ecdsa|ed25519)")
+"""The name of a file that usually holds secrets."""
 
 
 class Accidents:
@@ -42,6 +32,22 @@ class Accidents:
         harm += [f"bring back an earlier {name}" for name in new if new[name] in self._state.get("retired", ())]
         if harm:
             self._refuse("--secrets", f"this checkout would {', '.join(harm)}. Get a current copy of the secrets")
+
+    def check_secret_files(self) -> None:
+        """Refuse a new .env or key among the project's files, unless ``exclude`` asks for it with a line "+ ..."."""
+        asked = [line[2:] for line in lines_of(text_of(STAGE / "shared/exclude")) if line.startswith("+ ")]
+        found = [
+            name
+            for path in self._release.shipped()
+            if SECRET.fullmatch(path.name) and not path.exists()
+            for name in [path.relative_to(self._release.project)]
+            if not any(fnmatchcase(f"/{name}", each if each[0] == "/" else f"*/{each}") for each in asked)
+        ]
+        if found and "--secrets" not in self._state["flags"]:
+            for name in found:
+                (STAGE / "project" / name).unlink()
+            problem = f"this deploy would ship {', '.join(map(str, found[:10]))}, which may hold secrets"
+            self._refuse("--secrets", f"{problem}. Name such files in the file exclude")
 
     def ignored_files(self) -> list[str]:
         """Return the shipped Python files that git ignores, unless ``exclude`` asks for them."""
@@ -80,39 +86,33 @@ class Accidents:
         if new["debug"] and not old.get("debug"):
             problem = f"{new['module']} has DEBUG = True, which shows visitors your code and settings"
             self._refuse("--debug", f"{problem}. Turn it off, or choose another module with raft init --settings")
-        if new["static"] and (missing := self._uncollected(new["static"], is_new=new["static"] != old.get("static"))):
-            self._refuse("--no-static", f"STATIC_ROOT, {new['static']}, lacks {missing}. Run manage.py collectstatic")
-
-    def _uncollected(self, root: str, *, is_new: bool) -> str | None:
-        staged, project, installed = STAGE / "project", self._release.project, self._state["files"]
-        if not any(path.is_file() for path in (staged / root).rglob("[!.]*")):
-            return "all files" if is_new or any(name.startswith(f"{project / root}/") for name in installed) else None
-        for folder in (each for each in staged.rglob("static") if each.with_name("__init__.py").exists()):
-            for path in folder.rglob("[!.]*.*[!~]"):
-                copy = staged / root / path.relative_to(folder)
-                is_added = installed and str(project / path.relative_to(staged)) not in installed
-                if is_added and not any(copy.parent.glob(f"{glob.escape(copy.stem)}.*")):
-                    return str(path.relative_to(folder))
-        return None
+        known = old.get("uncollected", {})
+        stale = [name for name, digest in new.get("uncollected", {}).items() if known.get(name) != digest]
+        if stale:
+            names = ", ".join(stale[:10]) + f" and {len(stale) - 10} more" * (len(stale) > 10)
+            problem = f"STATIC_ROOT, {new['static']}, lacks {names}, or has another version"
+            self._refuse("--no-static", f"{problem}. Run manage.py collectstatic")
 
     def staged_settings(self) -> Settings:
         """Return the new release's settings, or nothing if they do not load outside the project's directory."""
         with TemporaryDirectory(dir=self._release.project / ".venvs") as folder:  # the user cannot read the stage
             run("cp", "--archive", "--reflink=auto", f"{STAGE}/project/.", folder)
             run("chown", "--recursive", self._user, folder)
-            return self._settings(Path(folder), Path(self._state["venv"]), self._release.variables())
+            return self._settings(Path(folder), Path(self._state["venv"]), installed=False)
 
     def installed_settings(self) -> Settings:
         """Return the settings in the project's directory, or nothing if they do not load."""
         project = self._release.project
-        return self._settings(project, project / "venv", parse(text_of(self._release.environment)))
+        return self._settings(project, project / "venv", installed=True)
 
-    def _settings(self, folder: Path, venv: Path, variables: dict[str, str]) -> Settings:
-        env = {"PATH": os.environ["PATH"], **{name: unquote(value) for name, value in variables.items()}}
+    def _settings(self, folder: Path, venv: Path, *, installed: bool) -> Settings:
+        env = {"PATH": os.environ["PATH"], "HOME": str(self._release.project), "USER": self._user}
+        env |= {"LOGNAME": self._user, **self._release.service_variables(installed=installed)}
+        script = text_of(Path(__file__).with_name("project_settings.py"))
         user = ["setpriv", f"--reuid={self._user}", f"--regid={self._user}", "--init-groups"]
         found: Settings = {}
         with suppress(ValueError):
-            found |= parse_json(execute(*user, venv / "bin/python", "-Bc", SETTINGS, cwd=folder, env=env)[1])
+            found |= parse_json(execute(*user, venv / "bin/python", "-Bc", script, cwd=folder, env=env)[1])
         return found
 
     def _refuse(self, flag: str, problem: str) -> None:

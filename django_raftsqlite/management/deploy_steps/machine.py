@@ -73,6 +73,7 @@ class Machine:
         self._state["id"] = self._release.identity()
         if not self._state["undo"] or "secrets" not in self._state:
             self._state["secrets"] = self._release.secrets(installed=True)
+        self._accidents.check_secret_files()
         self._accidents.check_unit()
         self._accidents.check_ignored_files()
         venv, new = self._build_venv()

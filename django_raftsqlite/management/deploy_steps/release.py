@@ -16,9 +16,14 @@ from .variables import parse, unquote
 MANAGE = """#!/bin/sh
 # Runs manage.py with the environment and the user of the service. Run it as root.
 set -e
-# systemd reads the file, as it does for the service, and the shell quotes the result.
-variables=$(systemd-run --quiet --pipe --wait --collect --property=EnvironmentFile=/etc/{name}/environment \\
-  /bin/sh -c 'export -p' </dev/null)
+# systemd sets the variables, as it does for the service, and the shell quotes the result.
+variables() {{
+  for each; do set -- "$@" "--setenv=$each"; shift; done
+  systemd-run --quiet --pipe --wait --collect --uid={name} --property=EnvironmentFile=/etc/{name}/environment "$@" \\
+    /bin/sh -c 'export -p' </dev/null
+}}
+unit=$(systemctl show --property=Environment --value {name}.service)
+variables=$(eval "variables $unit")
 eval "$variables"
 cd /srv/{name}
 exec setpriv --reuid={name} --regid={name} --init-groups venv/bin/python manage.py "$@"
@@ -105,14 +110,18 @@ class Release:
             raise Failure(f"{self._stem}/{name} is missing: commit that file, or run raft init again")
         return generated | {"RAFT_RELEASE_FILE": str(self.marker)} | owners["shared"] | owners.get("own", {})
 
-    def secrets(self, *, installed: bool = False) -> dict[str, str]:
-        """Return a digest of each variable, key and certificate, as it is staged or as it is ``installed``."""
+    def service_variables(self, *, installed: bool) -> dict[str, str]:
+        """Return the values that the unit and its file of variables set, as they are staged or ``installed``."""
         unit = text_of(self.unit if installed else self.staged_unit).replace("\\\n", " ")
         words = [
             word.strip("\"'") for line in re.findall(r"(?m)^Environment=(.*)", unit) for word in WORD.findall(line)
         ]
         quoted = parse(text_of(self.environment)) if installed else self.variables()
-        values = dict(word.partition("=")[::2] for word in words) | {name: unquote(quoted[name]) for name in quoted}
+        return dict(word.partition("=")[::2] for word in words) | {name: unquote(quoted[name]) for name in quoted}
+
+    def secrets(self, *, installed: bool = False) -> dict[str, str]:
+        """Return a digest of each variable, key and certificate, as it is staged or as it is ``installed``."""
+        values = self.service_variables(installed=installed)
         for path, file in self._credentials().items():
             if digest := digest_of(path) if installed else file.digest():
                 values[path.name] = digest

@@ -13,6 +13,7 @@ class Settings(TypedDict, total=False):
     module: str
     debug: bool
     static: str | None  # STATIC_ROOT, if it is within the project
+    uncollected: dict[str, str]  # the digest of each static file that STATIC_ROOT lacks, or has in another version
 
 
 class State(TypedDict, total=False):
