@@ -7,3 +7,6 @@ from ..features import DatabaseFeatures as PlainFeatures
 
 class DatabaseFeatures(PlainFeatures):
     """The flags that differ from those of an alias without the setting."""
+
+    supports_covering_indexes = True
+    supports_nulls_distinct_unique_constraints = True

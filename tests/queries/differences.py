@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from django.db import DataError, ProgrammingError
+from django.db import DataError, NotSupportedError, ProgrammingError
 
 from .databases import Answer
 from .grammar import Tree
@@ -70,8 +70,8 @@ def listed_kind(difference: Difference) -> str | None:
 
 @listed("Queries that PostgreSQL rejects")
 def _invalid_on_postgresql(difference: Difference) -> bool:
-    """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping."""
-    return isinstance(difference.expected.error, ProgrammingError)
+    """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""
+    return isinstance(difference.expected.error, ProgrammingError | NotSupportedError)
 
 
 @listed("The last digits of a float")

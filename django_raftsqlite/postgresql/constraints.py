@@ -1,0 +1,78 @@
+"""The unique constraints that SQLite cannot declare: those with ``nulls_distinct=False``, and deferrable ones.
+
+A unique index takes each NULL for another value. So the index of ``nulls_distinct=False`` replaces NULL by a value
+that the column cannot hold, and an upsert names the same expressions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from django.db.backends.ddl_references import Columns
+from django.db.models import Func, UniqueConstraint
+from django.db.models.expressions import ExpressionList
+from django.db.models.indexes import IndexExpression
+
+DEFERRABLE_HINT = (
+    "Remove deferrable= from the model, and from the migration that adds the constraint. To swap two values, first "
+    "move one of them out of the way."
+)
+
+
+def deferrable_faults(model: Any, constraints: Iterable[Any]) -> Iterator[str]:
+    """Yield a sentence for each constraint that is deferrable."""
+    for each in constraints:
+        if isinstance(each, UniqueConstraint) and getattr(each, "deferrable", None):
+            yield (
+                f"The unique constraint {each.name} of {model._meta.label} is deferrable, which is not supported, "
+                "because SQLite checks uniqueness after each row."
+            )
+
+
+def _substitute(field: Any) -> str:
+    """Return the SQL of a value that no value of the field equals."""
+    field = field.output_field if getattr(field, "generated", False) else field
+    return "0" if field is not None and field.get_internal_type() == "BinaryField" else "x''"
+
+
+def _term(field: Any, column: str) -> str:
+    if not field.null and not field.generated:
+        return column
+    collation = getattr(field, "db_collation", None)
+    return f"ifnull({column}, {_substitute(field)})" + (f" COLLATE {collation}" if collation else "")
+
+
+class ColumnsWithEqualNulls(Columns):
+    """The columns of an index in which NULL equals NULL."""
+
+    def __init__(self, table: str, fields: list[Any], quote_name: Callable[[str], str]) -> None:
+        super().__init__(table, [field.column for field in fields], quote_name)
+        self._fields = fields
+
+    def __str__(self) -> str:
+        return ", ".join(map(_term, self._fields, map(self.quote_name, self.columns)))
+
+
+def with_equal_nulls(expression: Any) -> Any:
+    """Return the resolved expressions of an index, changed so that NULL equals NULL."""
+    if isinstance(expression, (ExpressionList, IndexExpression, *IndexExpression.wrapper_classes)):
+        copy = expression.copy()
+        copy.set_source_expressions([with_equal_nulls(each) for each in expression.get_source_expressions()])
+        return copy
+    field = expression._output_field_or_none
+    return Func(expression, template=f"ifnull(%(expressions)s, {_substitute(field)})", output_field=field)
+
+
+def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], quote_name: Callable[[str], str]) -> str:
+    """Return Django's `ON CONFLICT` clause for these unique columns, with the expressions that their index has."""
+    if not (inserted and columns):
+        return sql
+    meta = inserted[0].model._meta
+    for each in meta.constraints:
+        if getattr(each, "nulls_distinct", None) is False and not each.condition:
+            fields = [meta.get_field(name) for name in each.fields]
+            if {field.column for field in fields} == set(columns):
+                target = ColumnsWithEqualNulls(meta.db_table, fields, quote_name)
+                return sql.replace(", ".join(map(quote_name, columns)), str(target), 1)
+    return sql
