@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from django.apps import AppConfig
+from django.conf import settings
 from django.core import checks
 
 __all__ = ["RaftSQLiteConfig"]
@@ -16,7 +17,7 @@ class RaftSQLiteConfig(AppConfig):
     default_auto_field = "django.db.models.AutoField"
 
     def ready(self) -> None:
-        from .cache.backend import watch_hosted_cache  # noqa: PLC0415
+        from .configuration.purposes import may_be_ours  # noqa: PLC0415
         from .management.local.second_terminal import use_running_cluster  # noqa: PLC0415
         from .signals import leader_changed  # noqa: PLC0415
         from .validation import check_deployment, check_settings  # noqa: PLC0415
@@ -25,5 +26,8 @@ class RaftSQLiteConfig(AppConfig):
         use_running_cluster()
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)
-        leader_changed.connect(watch_hosted_cache)
+        if may_be_ours(settings.CACHES):
+            from .cache.backend import watch_hosted_cache  # noqa: PLC0415
+
+            leader_changed.connect(watch_hosted_cache)
         open_nodes_of_servers()

@@ -11,9 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
-from ..cache.backend import group_caches
-from ..cache.registry import wrapper_of
 from ..configuration import configure
+from ..configuration.purposes import may_be_ours
 from ..configuration.purposes import only_caches as only_caches  # noqa: PLC0414 - this is its older path
 from ..middleware import SessionConsistencyMiddleware
 
@@ -22,6 +21,11 @@ IN_THE_CACHE = ("django.contrib.sessions.backends.cache", "django.contrib.sessio
 
 def of_caches() -> Iterator[checks.CheckMessage]:
     """What is wrong with each cache that is a GroupCache; no node is opened."""
+    if not may_be_ours(settings.CACHES):
+        return
+    from ..cache.backend import group_caches  # noqa: PLC0415 - only for a project with this cache
+    from ..cache.registry import wrapper_of  # noqa: PLC0415
+
     for alias, location in group_caches().items():
         given = settings.CACHES[alias]
         try:

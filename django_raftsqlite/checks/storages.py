@@ -12,8 +12,7 @@ from django.db import connections
 from django.utils.module_loading import import_string
 
 from ..configuration import configure
-from ..storage import GroupStorage
-from ..storage.database import check_alias
+from ..configuration.purposes import may_be_ours
 from .caches import is_a
 
 LARGE = 10 * 10**9
@@ -21,6 +20,11 @@ LARGE = 10 * 10**9
 
 def of_storages() -> Iterator[checks.CheckMessage]:
     """Report what is wrong with each GroupStorage, without opening a node."""
+    if not may_be_ours(settings.STORAGES):
+        return
+    from ..storage import GroupStorage  # noqa: PLC0415 - only for a project with this storage
+    from ..storage.database import check_alias  # noqa: PLC0415
+
     for alias, given in settings.STORAGES.items():
         if not is_a(given.get("BACKEND", ""), GroupStorage):
             continue

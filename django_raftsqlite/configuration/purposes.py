@@ -5,12 +5,20 @@ The settings are read without importing a backend, since the backends import the
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from django.apps import apps
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, router
 
 FOREIGN = ("django.", "storages.", "whitenoise.")
 """Backends in these packages are no subclasses of GroupCache or GroupStorage. Any other backend may be one."""
+
+
+def may_be_ours(backends: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Return whether ``CACHES`` or ``STORAGES`` may use this package. If not, nobody needs to import that service."""
+    return any(not str(each.get("BACKEND")).startswith(FOREIGN) for each in backends.values())
 
 
 def holds_cache(alias: str) -> bool:

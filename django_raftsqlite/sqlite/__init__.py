@@ -9,6 +9,7 @@ The parts are listed in import order. Each part may import only from parts with 
    - ``forking`` keeps a forked child from using the SQLite state of its parent.
    - ``free_space`` measures disk space and chooses the folder for SQLite's temporary files.
    - ``matcher`` is the helper process that runs slow regular expression searches.
+   - ``service_tables`` has all that the core knows about the tables of the services.
    - ``tables`` reads and writes the internal tables in the database file.
    - ``text`` tokenizes SQL and splits scripts into statements.
 

@@ -6,23 +6,13 @@ import re
 from enum import Enum, auto
 
 from .entry import Item, ItemKind, decode_transaction, without_seen
+from .service_tables import BOOKKEEPING
 from .text import traits
 
 _DELETING = frozenset({"DELETE", "DROP"})
 _NEUTRAL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK", "SELECT"})
-_BOOKKEEPING = re.compile(
-    r"""UPDATE\ raftsqlite_files\ SET\ state\ =\ '(?:deleted|dead)'  # deleting a file, and the sweep
-    | INSERT\ OR\ REPLACE\ INTO\ raftsqlite_run\b  # the record of a scheduled job
-    | UPDATE\ "django_tasks_database_dbtaskresult"\ SET\ [^;]{0,200}"finished_at"  # the result of a task
-    | (?:UPDATE|INSERT\ INTO)\ sqlite_sequence\b | INSERT\ OR\ REPLACE\ INTO\ _raftsqlite_meta\b  # stepping aside
-    """,
-    re.VERBOSE,
-)
-"""The pattern of the bookkeeping statements that still run on a full disk, although they delete nothing.
-
-These statements mark an uploaded file as deleted, record a scheduled job or the result of a task, reserve ids, or
-publish row locks.
-"""
+_STEPPING_ASIDE = re.compile(r"(?:UPDATE|INSERT INTO) sqlite_sequence\b|INSERT OR REPLACE INTO _raftsqlite_meta\b")
+"""The pattern of the statements with which a transaction reserves ids and publishes row locks when it steps aside."""
 
 
 class Cleanup(Enum):
@@ -48,7 +38,7 @@ def cleanup_in(item: Item) -> Cleanup:
         verb = traits(sql).verb
         if verb in _DELETING:
             deletes = True
-        elif verb not in _NEUTRAL and not _BOOKKEEPING.match(sql):
+        elif verb not in _NEUTRAL and not BOOKKEEPING.match(sql) and not _STEPPING_ASIDE.match(sql):
             writes = True
     if not writes:
         return Cleanup.ONLY

@@ -186,7 +186,7 @@ def test_a_way_round_the_gateway_is_found(
 
 ORDER = {
     "sqlite": [
-        "entry errors forking free_space matcher tables text",
+        "entry errors forking free_space matcher service_tables tables text",
         "determinism",
         "sql",
         "file",

@@ -30,6 +30,7 @@ from ..entry import ItemKind, RequestId
 from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import explain_non_database, uri_of
+from ..service_tables import EXPIRING_ROWS
 from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics
 from .locks import load_number
 from .parts import PART_BYTES, Parted
@@ -206,11 +207,8 @@ def _tokens(connection: apsw.Connection) -> int:
 
 
 def _end_keys(connection: apsw.Connection) -> None:
-    """Delete all cache entries and all expiring keys from a database that is to be restored.
-
-    Their expiry times refer to the log time of the source database, and would be wrong after the restore.
-    """
-    for table, which in (("raftsqlite_keys", "expires IS NOT NULL"), ("raftsqlite_cache", "true")):
+    """Delete all cache entries and all expiring keys from a database that is to be restored."""
+    for table, which in EXPIRING_ROWS.items():
         if connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).fetchall():
             connection.execute(f"DELETE FROM {table} WHERE {which}")
 

@@ -12,13 +12,8 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..entry import Row, SQLiteValue, pack
+from ..service_tables import NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
-
-SERVICE_PREFIX = "raftsqlite_"
-"""The prefix of the services' tables, whose automatic ids no application sees."""
-
-_UNIQUE_KEY_SERVICES = frozenset({"raftsqlite_cache", "raftsqlite_keys"})
-"""The services' tables whose rows are named by their unique constraint, since any writer may take the next id."""
 
 
 class Unique(NamedTuple):
@@ -100,7 +95,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         return connection.execute(sql, (name,)).fetchall()
 
     kinds = query("SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'")
-    if not kinds or table.startswith(("sqlite_", "_" + SERVICE_PREFIX)):
+    if not kinds or table.startswith(("sqlite_", "_raftsqlite_")):
         return None
     definitions = query("SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE")
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
@@ -111,7 +106,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         unique = _unique(
             name, query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name), sql_of.get(name)
         )
-        if origin == "pk" or table in _UNIQUE_KEY_SERVICES:
+        if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
             identity = unique
         else:
             uniques.append(unique)
@@ -128,7 +123,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     return TableKeys(
         table,
         columns,
-        range(table in _UNIQUE_KEY_SERVICES, len(columns)),
+        range(table in NAMED_BY_UNIQUE_KEY, len(columns)),
         identity,
         uniques,
         [parent for parent in parents if set(parent[1]) <= set(columns)],

@@ -11,6 +11,7 @@ import apsw
 
 from ...common.disks import free_bytes
 from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
+from .. import service_tables
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -22,7 +23,7 @@ from ..replay.execution import run
 from ..replay.row_locks import PUBLISH, Blocked, read_holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
-from ..sql.table_keys import SERVICE_PREFIX, TableKeys, read_table_keys
+from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
 from ..text import DDL, DEFINING, DML, QUERIES, target_table, traits
 from .locking import IS_FREE, Locker, Locking
@@ -229,7 +230,7 @@ class Scratch:
         return result
 
     def _highest_id(self, table: TableKeys | None) -> Any:
-        if table is None or not table.automatic or table.name.startswith(SERVICE_PREFIX):
+        if table is None or not table.automatic or table.name.startswith(service_tables.PREFIX):
             return 0
         return self._connection.execute(table.highest_id, (table.name,)).get
 

@@ -13,13 +13,11 @@ from ..entry import Pinned, Result, Row, RowLock, pack, result_digest
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.row_locks import CHANGED, KEY, LOCKED, MAX_KEYS, WHOLE
 from ..replay.rowids import watching
+from ..service_tables import IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys, values_clause
 from ..text import folded, quoted
 
 KeysOf = Callable[[str], TableKeys | None]
-
-_IN_COMMIT_ORDER = "raftsqlite_notices"
-"""The table whose new rows get their ids at COMMIT, because its readers rely on that order."""
 
 
 @dataclass(slots=True)
@@ -127,7 +125,7 @@ class TouchedRows:
                 session.changeset_stream(digest.update)
                 self.digest = digest.digest()
             return
-        self.rows = [row for row in rows if (row.table.name, row.operation) != (_IN_COMMIT_ORDER, "INSERT")]
+        self.rows = [row for row in rows if (row.table.name, row.operation) != (IN_COMMIT_ORDER, "INSERT")]
         for row in sorted(self.rows, key=lambda row: row.lock):
             stored = [row.values[place] for place in row.table.stored]
             digest.update(pack((row.table.name, row.operation, stored, row.replaced)))

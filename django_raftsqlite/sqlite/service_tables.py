@@ -1,0 +1,30 @@
+"""All that the core knows about the tables of the services, such as the cache, the keys and the uploaded files.
+
+The core cannot import the services, so their names and statements are repeated here, and nowhere else.
+``tests/unit/django/test_service_tables.py`` compares this module with the SQL that the services really send.
+"""
+
+from __future__ import annotations
+
+import re
+
+PREFIX = "raftsqlite_"
+"""The prefix of the services' tables, whose automatic ids no application sees."""
+
+NAMED_BY_UNIQUE_KEY = frozenset({"raftsqlite_cache", "raftsqlite_keys"})
+"""The tables whose rows are named by their unique constraint, since any writer may take the next id."""
+
+IN_COMMIT_ORDER = "raftsqlite_notices"
+"""The table whose new rows get their ids at COMMIT, because its readers rely on that order."""
+
+EXPIRING_ROWS = {"raftsqlite_keys": "expires IS NOT NULL", "raftsqlite_cache": "true"}
+"""The condition for the rows that a restore deletes, by table. Their expiry times refer to the source's log time."""
+
+BOOKKEEPING = re.compile(
+    r"""UPDATE\ raftsqlite_files\ SET\ state\ =\ '(?:deleted|dead)'  # deleting a file, and the sweep
+    | INSERT\ OR\ REPLACE\ INTO\ raftsqlite_run\b  # the record of a scheduled job
+    | UPDATE\ "django_tasks_database_dbtaskresult"\ SET\ [^;]{0,200}"finished_at"  # the result of a task
+    """,
+    re.VERBOSE,
+)
+"""The pattern of the services' statements that still run on a full disk, although they delete nothing."""
