@@ -1,6 +1,32 @@
 """A Django database backend: SQLite, replicated by a Raft cluster that runs inside the Django processes.
 
 ``ENGINE = "django_raftsqlite"``. Applications can import from here before settings are configured.
+
+The package has four parts. The modules in this folder are those that Django or users name, so their paths are fixed.
+
+**The core** is the replicated database, and knows nothing of Django. Each layer imports only those after it.
+
+- ``dbapi`` is the PEP 249 driver, ``node`` is one member of a cluster, ``raft`` orders log entries, and ``sqlite``
+  replays them. ``common`` and ``exceptions`` serve every layer.
+
+**The backend** connects Django to the core.
+
+- Django's own names: ``apps``, ``base``, ``client``, ``compiler``, ``creation``, ``features``, ``introspection``,
+  ``models``, ``operations``, ``schema`` (with ``migrating``) and ``validation`` (with ``checks``).
+- ``configuration`` reads the settings, ``web`` opens the nodes in a web server, and ``statistics`` runs ANALYZE.
+- ``postgresql`` gives PostgreSQL's answers, if the settings ask for them.
+- For applications: ``consistency``, ``errors``, ``middleware``, ``retrying``, ``signals``, ``tokens`` and
+  ``transactions``.
+
+**The services** are optional, and reach the core only through ``gateway``.
+
+- ``batches``, ``cache``, ``channels``, ``http``, ``jobs``, ``keys``, ``later``, ``locks``, ``notices`` and
+  ``storage``.
+
+**Operation** is what an operator runs or looks at.
+
+- ``management`` has the commands, ``backups`` takes and restores backups, and ``machines`` changes the members.
+- ``admin``, ``health_check``, ``metrics``, ``status``, ``urls``, ``verdict`` and ``views`` show a cluster's state.
 """
 
 from __future__ import annotations
@@ -27,7 +53,7 @@ if TYPE_CHECKING:
     from .tokens import session_token
     from .transactions import concurrent
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "CommitOutcomeUnknown",
