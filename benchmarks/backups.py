@@ -88,14 +88,15 @@ def backup(file: Path, settings: Settings) -> Figures:
 def restore(file: Path, settings: Settings) -> Figures:
     """Put the newest one back."""
     from django_raftsqlite.backups.keeping import find_backups
-    from django_raftsqlite.backups.restoring import from_backup
+    from django_raftsqlite.backups.progress import SILENT
+    from django_raftsqlite.backups.restoring import fetch_backup, from_fetched
 
     config, place = _open(file, settings)
 
     def put() -> None:
         manifest = find_backups(place)[-1].manifest
         assert manifest is not None
-        with from_backup(config, place, manifest) as ready:
+        with from_fetched(config, lambda path: fetch_backup(place, manifest, SILENT, path)) as (ready, _):
             ready.restore()
 
     return _measured(put)

@@ -85,8 +85,7 @@ def _status_counter(name: str, text: str, read: Callable[[NodeStatus], int]) -> 
 
 
 def _counter(name: str, text: str, key: str | None = None) -> Figure:
-    # The counter may be missing if an older release hosts the node.
-    return Figure(CounterMetricFamily, name, text, lambda seen: [((), seen.figures["counters"].get(key or name))])
+    return Figure(CounterMetricFamily, name, text, lambda seen: [((), seen.figures["counters"][key or name])])
 
 
 def _histogram(name: str, text: str, key: str) -> Figure:

@@ -1,7 +1,4 @@
-"""One verdict on all clusters of a project, for ``raft status`` and the admin's page.
-
-During an upgrade, the status of a node may lack the newer keys.
-"""
+"""One verdict on all clusters of a project, for ``raft status`` and the admin's page."""
 
 from __future__ import annotations
 

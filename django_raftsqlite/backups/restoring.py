@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,7 +21,6 @@ from ..sqlite.tables import holds_tables
 from .archived_log import NoMoment
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
-from .moments import Kept, Reached, Target, replay
 from .places import Place, PlaceError
 from .progress import SILENT, Progress
 from .taking import scratch_folder
@@ -109,20 +107,6 @@ def from_fetched(
     results: list[T] = []
     with _prepared(config, lambda path: results.append(fetch(path)), progress, 0) as ready:
         yield ready, results[0]
-
-
-@contextmanager
-def from_backup(config: NodeConfig, place: Place, manifest: Manifest, progress: Progress = SILENT) -> Iterator[Ready]:
-    """Fetch a backup and check it. Raises RestoreFailed."""
-    with from_fetched(config, partial(fetch_backup, place, manifest, progress), progress) as (ready, _):
-        yield ready
-
-
-def from_moment(
-    config: NodeConfig, kept: Kept, target: Target, progress: Progress = SILENT
-) -> AbstractContextManager[tuple[Ready, Reached]]:
-    """Rebuild the state of a past moment, and check it. Raises RestoreFailed."""
-    return from_fetched(config, partial(replay, config, kept, target, progress=progress), progress)
 
 
 @contextmanager

@@ -2,6 +2,11 @@
 
 Each ``*_SINCE`` constant is the first version with a feature. No member uses a feature before the cluster uses that
 version, which ``node/protocol.py`` decides.
+
+The constants here stay forever, although no release before 0.4.0 can connect. Each one decides what a log or a
+database holds, or how an entry is replayed. Old logs and archives must give the same rows as before, and every new
+cluster begins at version 1. A constant that only guards a message between members can go once no release without
+that message can connect.
 """
 
 OLDEST, NEWEST = 1, 6
@@ -13,10 +18,6 @@ ARCHIVE_SINCE = 2
 """The log can be archived. A log entry marks the start of each archive."""
 CLOCK_SINCE = 2
 """An entry may carry the leader's wall clock."""
-HELD_SINCE = 2
-"""A repeated claim of the write lease names the earlier grant, so that a new leader can serve that claim first."""
-PINGS_SINCE = 2
-"""Members measure their round trips with pings and pongs."""
 RESTORE_SINCE = 2
 """A file can replace the whole cluster's content, and a log entry can begin a new lineage."""
 VERIFY_SINCE = 2
@@ -55,16 +56,11 @@ MOTIONS_SINCE = 4
 """The cluster can abort a request. Once the log has held a motion, every member must support this version."""
 ORPHANS_SINCE = 4
 """A transaction can commit after it has inserted the missing parent of orphaned rows."""
-PRIORITIES_SINCE = 4
-"""A leader hands over to a voter with a higher priority."""
-RECEIPTS_SINCE = 4
-"""Members confirm to the writing node that they have applied a cache write."""
 REPEATED_SINCE = 4
 """A node may undo and rerun a transaction, to measure its changed rows or to detect rowids picked at random."""
-SHARED_CLOCK_SINCE = 4
-"""Members report their log time to each other."""
 
 # Version 5
+
 TABLE_DIGESTS_SINCE = 5
 """A transaction whose changed rows cannot be recorded may carry a digest of whole tables."""
 ROW_LOCKS_SINCE = 5

@@ -101,7 +101,7 @@ class Relay:
                 return bool(host.call_service("relay", batches, wait, timeout=self._timeout))
             except (HostLost, Unavailable):
                 raise
-            except Error:  # The host runs an older release, or has not imported this module.
+            except Error:  # The host has not imported this module.
                 self._refused_by = host
         return _receive(self._node.config, batches, wait, timeout=self._timeout)
 

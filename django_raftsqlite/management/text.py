@@ -177,7 +177,7 @@ def at_work(status: NodeStatus) -> str:
     ]
     lines = list(table(rows)) if len(rows) > 1 else ["No transaction holds the write lease or waits for it."]
     if unknown := status["transactions_unknown"]:
-        lines += ["", f"No answer from {', '.join(unknown)}: unreachable, or running an older release."]
+        lines += ["", f"No answer from {', '.join(unknown)}: unreachable."]
     return "\n".join(lines)
 
 

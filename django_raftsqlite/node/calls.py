@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from ..common.clock import monotonic
-from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RECEIPTS_SINCE, RESTORE_SINCE, VERIFY_SINCE
+from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RESTORE_SINCE, VERIFY_SINCE
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
@@ -134,7 +134,7 @@ class Calls:
         return outcome
 
     def _await_receipts(self) -> None:
-        if self.view.connected and self._protocol.used >= RECEIPTS_SINCE:
+        if self.view.connected:
             answer: Latch[bool] = Latch()
             self._driver.call(self._receipts.request, self._applied.index, answer.set)
             if answer.wait(LONGEST_FOR_RECEIPTS) is None:

@@ -40,8 +40,8 @@ SMALL_BYTES = MIB
 MEASURE_SECONDS = 2.0
 MEASURE_TIGHT_SECONDS = 0.1
 """The interval between disk measurements while entries are being applied and the disk is short of AMPLE_BYTES."""
-OLD_REPORT_SECONDS = 7.0
-"""The assumed age of a report from an older release, which does not say when the disk was measured."""
+SAMPLE_SECONDS = 7.0
+"""The shortest time for which a sample of the committed bytes is kept."""
 MAX_SAMPLES = 4096
 
 _JUDGED = frozenset({ItemKind.TRANSACTION, ItemKind.SEEN, ItemKind.PART, ItemKind.PARTED_TRANSACTION})
@@ -106,7 +106,7 @@ class DiskSpace:
 
     Every member keeps a *floor* of free space, for cleanup and for unforeseen needs. Each member reports its free
     space together with the log index at which it measured, and the bytes committed after that index are subtracted.
-    An unreachable member has no room. A connected member that reports no space, like an older release, has enough.
+    An unreachable member has no room. A connected member that cannot measure its disk has enough.
 
     The loop thread owns the object. Only :meth:`_measure` runs on the apply thread, and replaces ``report`` and the
     limits.
@@ -238,22 +238,18 @@ class DiskSpace:
         samples = self._samples
         if samples[-1].entry != self._entry:
             samples.append(_Sample(now, self._entry, self._total))
-        while len(samples) > 1 and samples[1].entry <= oldest_needed and samples[1].time < now - OLD_REPORT_SECONDS:
+        while len(samples) > 1 and samples[1].entry <= oldest_needed and samples[1].time < now - SAMPLE_SECONDS:
             samples.popleft()
 
     def _pending(self, space: Space) -> int:
         """Return an upper bound of the bytes committed since a member measured the ``space`` that it reported."""
-        index, before = space.get("index"), monotonic() - OLD_REPORT_SECONDS
         for sample in reversed(self._samples):
-            if sample.time < before if index is None else sample.entry <= index:
+            if sample.entry <= space.get("index", 0):
                 break
         return self._total - sample.total
 
     def _budget(self, space: Space) -> Budget | None:
-        """Estimate a member's space after all committed writes. Return None if the member's report is incomplete.
-
-        Members that run an older release send incomplete reports.
-        """
+        """Estimate a member's space after all committed writes. Return None if the member has not measured it."""
         if not space.keys() >= _NEEDED:
             return None
         # Pages in the WAL have yet to enter the file, and a short statement may have added many since the report.

@@ -13,7 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.clock import monotonic
-from ..common.protocols import SHARED_CLOCK_SINCE, VERIFY_SINCE
+from ..common.protocols import VERIFY_SINCE
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
 from ..raft.config import RaftView
@@ -417,8 +417,7 @@ class HostedNode(Calls):
 
     def progress(self) -> MemberReport:
         report = self._report.progress()
-        if self.protocol_used >= SHARED_CLOCK_SINCE:
-            report["log_time"] = self._log_time.now()
+        report["log_time"] = self._log_time.now()
         return report
 
     def order_verification(self) -> None:
@@ -536,7 +535,7 @@ class HostedNode(Calls):
             work(tick)
 
     def _tick_preference(self, tick: _Tick) -> None:
-        self._preference.tick(*tick, protocol=self._protocol.used, at_work=self._report.at_work() is not None)
+        self._preference.tick(*tick, at_work=self._report.at_work() is not None)
         self._update_successors()
         self._driver.allow_promotion(promotable(tick.reports))
 

@@ -23,7 +23,7 @@ Outcomes = list[tuple[RequestId, Outcome]]
 class MemberReport(TypedDict, total=False):
     """The state that a member sends to the other members twice a second.
 
-    Every key is optional, because an older release sends fewer keys, and ignores those that it does not know.
+    Every key is optional, because the previous release may send fewer keys. Unknown keys are ignored.
     """
 
     # The database

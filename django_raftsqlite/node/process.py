@@ -252,7 +252,7 @@ class ProcessNode:
             self.request_sender.need_origin(monotonic() + self.config.timeout)
         clock = self._log_time
         if clock is None:
-            begun = int(self.status().get("log_time", 0))  # a host of an older release omits the key
+            begun = int(self.status()["log_time"])
             clock = self._log_time = LogTime(lambda: max(begun, self._newest_time()))
         if (elapsed := uptime()) >= self._follow_at:
             self._follow_at = elapsed + FOLLOW_INTERVAL_MS

@@ -1,7 +1,6 @@
 """The keys of a node's status and metrics, for the type checker. At run time the values are ordinary dicts.
 
-The types describe this release's status. During an upgrade, a process of an older release may host the node, and the
-status then lacks the newer keys. Durations are in seconds and sizes in bytes.
+Durations are in seconds and sizes in bytes.
 """
 
 # Without "from __future__ import annotations", which would hide NotRequired at run time.

@@ -460,7 +460,7 @@ class RaftDriver:
             self._supported = protocol
             if self._transport is not None:
                 self._transport.require_protocol(protocol)
-            self._with_replica(lambda replica: replica.require_protocol(protocol))
+            self._with_replica(lambda replica: replica.resume_admissions())
             self._with_replica(self._use_flat_file)
 
     def _use_flat_file(self, replica: Replica) -> None:

@@ -372,20 +372,6 @@ def test_a_newcomer_that_could_apply_an_aborted_request_does_not(tmp_path, poiso
         assert nodes.nodes[new].status()["snapshots"]["received_bytes"] == 0
 
 
-def test_a_group_that_an_older_release_left_stuck_continues_when_all_are_upgraded(tmp_path, poison):
-    with with_table(tmp_path, 3, poison, protocols=(1, 1)) as nodes:
-        left_stuck(nodes, 0, ())
-        for number in range(3):
-            if number == 2:
-                eventually(lambda: "upgraded on " + nodes.peers[2] in undecided(nodes.nodes[0])["text"], "it says so")
-                assert not nodes.host(0)._driver.motions
-            nodes.nodes[number].close()
-            nodes.configs[number] = replace(nodes.configs[number], protocols=(1, 4))
-            nodes.restart(number)
-        eventually(lambda: all(node.status()["aborted"] for node in nodes.nodes), "the group decides")
-        all_write(nodes)
-
-
 def test_without_room_for_its_reserve_a_node_sends_only_deletions(tmp_path, poison, monkeypatch):
     poison.error = apsw.FullError
     with with_table(tmp_path, 1, poison) as one:

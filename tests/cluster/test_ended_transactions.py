@@ -172,18 +172,3 @@ def test_what_is_over_or_unknown_cannot_be_ended_and_says_so(
             backend.end_transaction(name, "somebody", timeout=5)
     with pytest.raises(dbapi.OperationalError, match=r"^there is no transaction 12345678$"):
         backend.end_transaction("12345678", "somebody", timeout=5)
-
-
-def test_a_member_of_an_older_release_is_not_asked_and_named(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would not know the message."""
-    old, new = trio.host(2), trio.host(0)
-    progress = old.progress
-    monkeypatch.setattr(old, "progress", lambda: {k: v for k, v in progress().items() if k != "transactions"})
-    heard: list[object] = []
-    monkeypatch.setattr(old, "on_message", lambda peer, message: heard.append(message["type"]))
-    address = trio.peers[2]
-    eventually(lambda: new.status()["transactions_unknown"] == [address], "it tells nothing of transactions")
-    with pytest.raises(dbapi.OperationalError, match=f"no transaction 12345678; no answer from {address}"):
-        new.end_transaction("12345678", "somebody", timeout=5)
-    eventually(lambda: "node.progress" in heard, "messages come")
-    assert not [kind for kind in heard if str(kind).startswith("node.transactions_")]

@@ -35,7 +35,7 @@ def test_a_leader_that_is_raising_the_protocol_admits_nobody_until_it_is_in_use(
         simulation.join("d:1")
         simulation.run(2)
         assert "d:1" not in leader.members
-        leader.require_protocol(2)
+        leader.resume_admissions()
         settled(simulation, [*"abc", "d:1"])
 
 

@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,8 @@ from django_raftsqlite.backups.manifest import SUFFIX, Manifest
 from django_raftsqlite.backups.moments import Kept, Reached, Target, replay
 from django_raftsqlite.backups.ownership import Owner, owner_of
 from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.restoring import RestoreFailed, from_backup, from_moment
+from django_raftsqlite.backups.progress import SILENT
+from django_raftsqlite.backups.restoring import RestoreFailed, fetch_backup, from_fetched
 from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.exceptions import WriteAborted
 from django_raftsqlite.node.api import ArchiveConfig
@@ -85,6 +87,11 @@ def back_up(trio: Cluster, number: int, place: Folder) -> Any:
 def kept(place: Folder) -> Kept:
     """All backups there, as those of one database."""
     return Kept(place, manifests(place), place)
+
+
+def from_moment(config, source: Kept, target: Target):
+    """Rebuild the state of a past moment, and check it."""
+    return from_fetched(config, partial(replay, config, source, target))
 
 
 def manifests(place: Folder) -> list[Manifest]:
@@ -449,6 +456,6 @@ def test_a_node_without_a_quorum_takes_a_backup_that_can_be_restored(trio, place
         node.close()
     trio.configs[0] = config
     manifest = back_up(trio, 0, place)
-    with from_backup(config, place, manifest):
+    with from_fetched(config, partial(fetch_backup, place, manifest, SILENT)):
         assert manifest.index >= index
     close_node(config.name)

@@ -1,4 +1,4 @@
-"""`migrate` on a live group: on all machines at once, under writes, killed, and beside older releases."""
+"""`migrate` on a live group: on all machines at once, under writes, killed, and beside the previous release."""
 
 from __future__ import annotations
 
@@ -83,10 +83,9 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
     assert rows(cluster[0], "SELECT amount FROM store_price") == [[500]]
 
 
-@pytest.mark.parametrize("release", ["format3", "format4"])
-def test_members_of_an_older_release_apply_changes_in_place(new_cluster: NewCluster, project, release: str) -> None:
+def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
-    (wheel,) = (FIXTURES / release).glob("*.whl")
+    (wheel,) = FIXTURES.glob("format6/*.whl")
     older = [project.start(node, "raft", "node", release=wheel) for node in cluster.nodes[1:]]
     cluster[0].start()
     project.add(f'migrations.RunSQL("{prices(1000)}")')

@@ -31,7 +31,7 @@ FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
-(PREVIOUS,) = FIXTURES.glob("format5/*.whl")
+(PREVIOUS,) = FIXTURES.glob("format6/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 

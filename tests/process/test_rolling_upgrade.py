@@ -21,7 +21,10 @@ from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
+THIRD = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format6/django_raftsqlite-0.4.0-py3-none-any.whl"
+NEW_SETTINGS = {"reads": "current", "compatibility": "postgresql"}
+"""The options that each machine gets together with its upgrade, while the others cannot know them yet."""
 REGISTRAR = "shop.sql.register"
 
 NewMachines = Callable[[Path, list[str | None]], list[Machine]]
@@ -114,6 +117,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
             old.remove(machine)
             machine.stop()
             machine.install(*upgrade)
+            machine.configure(NEW_SETTINGS)
             assert code_in(machine.packages) == code_in(ROOT)
             see_writes(acknowledged, [other for other in machines if other is not machine])
             machine.start()
@@ -157,10 +161,11 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
 
 
-def test_the_first_release_reads_that_it_is_too_old_whichever_side_dials(
-    new_machines: NewMachines, upgrade: list[str | Path]
+@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["0.1.0", "0.3.0"])
+def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
+    release: Path, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
-    machines = _, middle, _ = new_machines(FIRST, [None] * 3)
+    machines = _, middle, _ = new_machines(release, [None] * 3)
     middle.install(*upgrade)
     for machine in machines:
         machine.start_node()

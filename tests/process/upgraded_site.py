@@ -125,6 +125,11 @@ class Machine:
     def install(self, *words: str | Path) -> None:
         pip("--python", self._python, "install", "--no-index", *words)
 
+    def configure(self, options: dict[str, Any]) -> None:
+        """Add options to the settings, for the processes that start from now on."""
+        file = self._folder / "options.json"
+        file.write_text(json.dumps(json.loads(file.read_text()) | options))
+
     def start_node(self) -> None:
         hosting = f"hosting {self.address} ("
         before = self.log().count(hosting)

@@ -47,7 +47,6 @@ class Aftermath:
                 machine.boot()
         world.run(world.now + 1.0)
         world.after(HEALED / 2, self._operate)
-        world.after(HEALED / 2, self._upgrade_stuck)
         self._upgrade_refused()
         simulation.winding_down = True
         simulation.wait(lambda: not simulation.busy, HEALED, "every client has its answer")
@@ -185,14 +184,6 @@ class Aftermath:
             if machine.old and machine.replica is not None and machine.replica.view.waiting:
                 machine.restart_upgraded()
 
-    def _upgrade_stuck(self) -> None:
-        """Upgrade the old machines if all members are stuck, because the old protocol cannot abort a request."""
-        there = self._simulation.there
-        if all(machine.host is not None and machine.host._applier.stuck for machine in there):
-            for machine in there:
-                if machine.old:
-                    machine.restart_upgraded()
-
     def _upgrade(self) -> None:
         """Upgrade the remaining machines one by one, and check that the cluster switches protocol only afterwards."""
         simulation = self._simulation
@@ -200,7 +191,7 @@ class Aftermath:
         for machine in simulation.there:
             if machine.old:
                 found = {each.host._protocol.used for each in simulation.there if each.host is not None}
-                if found != {1}:
+                if max(found) > OLD[1]:
                     raise Violation(f"the group uses protocol {found} while {machine.address} speaks {OLD}")
                 machine.restart_upgraded()
                 simulation.wait(simulation.settled, HEALED, f"{machine.address} is back with the new version")

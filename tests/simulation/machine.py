@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OLD, NEW = (1, 1), (1, NEWEST)
+OLD, NEW = (1, NEWEST - 1), (1, NEWEST)
 """The ranges of protocol versions that the old and the new release of the program support."""
 
 

@@ -26,7 +26,7 @@ def any_version_is_replaced():
 
 
 def log_time_is_not_shared():
-    return mock.patch.object(host, "SHARED_CLOCK_SINCE", 99)
+    return mock.patch.object(host, "is_log_time", lambda _reported: False)
 
 
 @pytest.mark.parametrize(

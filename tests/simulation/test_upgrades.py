@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.protocol import Protocol
 
 from .scenario import make
@@ -32,7 +33,7 @@ def test_a_protocol_that_is_used_before_all_speak_it_is_found() -> None:
         return mock.patch.object(
             Protocol,
             "_supported_by_members",
-            lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, 2),
+            lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, NEWEST),
         )
 
     report = run(replace(make(0), upgrade=True, services=False), switched_off=hasty)

@@ -128,7 +128,7 @@ def _record(states: States, base: Manifest) -> None:
     if replaces and not states.is_own(base):
         try:
             record_source(cluster.config, states.owner, base, cluster.options["timeout"])
-        except NotSupportedError:  # a member runs the first release
+        except NotSupportedError:  # the cluster still uses the first release's protocol
             cluster.inform(f"To restore from these backups again, add --from {base.origin[:ID_LENGTH]}.")
 
 

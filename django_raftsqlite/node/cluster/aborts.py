@@ -8,7 +8,6 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...common.clock import monotonic
-from ...common.protocols import MOTIONS_SINCE, OLDEST
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.motions import Motion, Step
@@ -78,7 +77,7 @@ class Awaited(Enum):
     AT_WORK = "still trying"
     ABSENT = "down, suspect, removed, or on a new disk"
     DOUBTFUL = "its file may have lost recent writes"
-    EARLIER = "stuck at an earlier entry; if it runs an older release, upgrade it"
+    EARLIER = "stuck at an earlier entry"
 
 
 def blocked_entry_in(report: MemberReport) -> BlockedEntry | None:
@@ -288,12 +287,7 @@ class Aborts:
         blocked_entries = _blocked_entries(reports)
         for blocked in sorted(blocked_entries.values(), key=lambda each: -each.position):
             entry, position = blocked.entry, blocked.position
-            if (
-                position < 0
-                or _members_that_applied(entry, reports)
-                or _older(reports)
-                or self.is_aborted(entry, position)
-            ):
+            if position < 0 or _members_that_applied(entry, reports) or self.is_aborted(entry, position):
                 continue
             if not self._awaited(entry, reports):
                 return Abort(entry, position, Cause(blocked.cause), blocked.reason)
@@ -404,8 +398,6 @@ class Aborts:
             advice = (
                 f"only {_listed(past)} has applied it, and a learner cannot send a copy. Fix the cause on a voter"
             )
-        elif older := _older(reports):
-            advice = f"it can be aborted once django-raftsqlite is upgraded on {_listed(older)}"
         else:
             awaited = sorted(self._awaited(entry, reports).items())
             whom = [f"{member} ({why.value})" for member, why in awaited if why is not Awaited.AT_WORK]
@@ -420,7 +412,7 @@ class Aborts:
         status: UndecidedStatus = {
             "index": entry,
             "position": position,
-            "abortable": not (past or older),
+            "abortable": not past,
             "text": text,
         }
         if later is not None and (later.entry, later.position) == (entry, position) and _all_counted(later, view):
@@ -452,11 +444,6 @@ def _blocked_entries(reports: Mapping[str, MemberReport]) -> dict[str, BlockedEn
 def _members_that_applied(entry: int, reports: Mapping[str, MemberReport]) -> set[str]:
     """Return the members that have applied an entry."""
     return {member for member, report in reports.items() if (report.get("applied") or 0) >= entry}
-
-
-def _older(reports: Mapping[str, MemberReport]) -> set[str]:
-    """Return the members whose release is too old for aborts, and would treat an abort's log entry as empty."""
-    return {member for member, report in reports.items() if (report.get("speaks") or OLDEST) < MOTIONS_SINCE}
 
 
 def _listed(members: set[str]) -> str:

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ...common.clock import monotonic
-from ...common.protocols import HELD_SINCE
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ..messages import Host, Message, RaftPort
@@ -414,9 +413,8 @@ class LeaderClient:
             "lease": claim.id,
             "who": who or claim.who,
             "nowait": claim.nowait,
+            "held": None if who is None else claim.held,
         }
-        if self._host.protocol_used >= HELD_SINCE:
-            message["held"] = None if who is None else claim.held
         if not self._to_leader(message) and self._claim is claim:
             claim.sent_to = None
 
@@ -430,7 +428,7 @@ class LeaderClient:
 
     def _request_barrier(self) -> None:
         self._barrier_sent, self._barrier_session = monotonic(), self._session
-        # Send Raft's own term: the view's may be older than a vote of this member. Older leaders ignore the field.
+        # Send Raft's own term: the view's may be older than a vote of this member.
         message = {"type": "node.barrier", "number": self._barrier_number, "raft_term": self._host.term}
         if not self._to_leader(message):
             self._complete_barriers(None)

@@ -128,6 +128,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "state": (list, tuple),
     "abort": (list, tuple),
     "lacking": (list, tuple),
+    "reaches": (list, tuple),
     "transactions": (list, tuple),
     "verified": (dict,),
     "receiving": (dict,),

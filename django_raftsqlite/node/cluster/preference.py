@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from math import inf
 
 from ...common.clock import monotonic
-from ...common.protocols import PRIORITIES_SINCE
 from ...raft.config import RaftView
 from ..api import NodeConfig
 from ..messages import MemberReport
@@ -126,10 +125,7 @@ class Preference:
             self._paused_until = until
 
     def progress(self) -> MemberReport:
-        """Return the fields of this node's report that other members need to choose a leader, such as the priority.
-
-        Priority 0 is also reported as ``reluctant``, which older releases understand.
-        """
+        """Return the fields of this node's report that other members need to choose a leader."""
         config = self._config
         return {
             "reluctant": config.reluctant or config.priority == 0,
@@ -154,7 +150,7 @@ class Preference:
         chosen = self.paused is not None or self._followed_leader == config.address
         return frozenset() if chosen and config.priority == 0 and not config.reluctant else willing - self._narrower
 
-    def tick(self, view: RaftView, heard: Mapping[str, MemberReport], *, protocol: int, at_work: bool) -> None:
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport], *, at_work: bool) -> None:
         """Update the voters' health from the reports in ``heard``, and hand the leadership over if that is due.
 
         ``at_work`` means that a transaction holds the write lease.
@@ -169,8 +165,7 @@ class Preference:
             # A node with priority 0 needs the answer in advance, since such a node hands over as soon as it leads.
             needed = bool(voters) and (view.role == "leader" or self._config.priority == 0)
             self._followed_leader = self._following.followed_leader() if needed else None
-        may_hand_over = view.role == "leader" and view.established and protocol >= PRIORITIES_SINCE
-        successor = self._choose_successor(now, heard) if may_hand_over else None
+        successor = self._choose_successor(now, heard) if view.role == "leader" and view.established else None
         if successor is None:
             self._due = None
             return
@@ -179,28 +174,21 @@ class Preference:
             self._hand_over(successor, view.term)
 
     def _reaches_less(self, peer: str, report: MemberReport) -> bool:
-        """Return whether ``peer`` fails to reach a voter that this node reaches.
-
-        Return False if the peer's release is too old to report which voters it reaches.
-        """
-        theirs = _reached_by(report)
-        return theirs is not None and not self._reaches - {peer} <= theirs
+        """Return whether ``peer`` fails to reach a voter that this node reaches."""
+        return not self._reaches - {peer} <= _reached_by(report)
 
     def _is_fit(self, peer: str, report: MemberReport) -> bool:
         """Return whether the voter ``peer`` is currently eligible to become the leader, according to its report."""
         if peer in self._narrower or any(report.get(key) is not None for key in ("failed", "suspect", "stuck")):
             return False
-        if self._following is None:
-            return _rank(report) > 0
-        # An older release would pass the leadership on according to priorities.
-        return _reached_by(report) is not None and is_lasting(report)
+        return _rank(report) > 0 if self._following is None else is_lasting(report)
 
     def _watch_health(self, now: float, voters: Mapping[str, MemberReport]) -> None:
         before, self._healthy = self._healthy, {}
         for peer, report in voters.items():
             if self._is_fit(peer, report):
                 healthy = self._healthy[peer] = before.get(peer) or _Healthy(now)
-                wider = (_reached_by(report) or frozenset()) - self._reaches - {self._config.address}
+                wider = _reached_by(report) - self._reaches - {self._config.address}
                 healthy.wider_since = min(healthy.wider_since, now) if wider else inf
                 if now > healthy.deadline:
                     healthy.since = now
@@ -273,18 +261,14 @@ class Preference:
 
 
 def priority_of(report: MemberReport) -> int:
-    """Return the priority in a member's report. An older release reports none, and counts as 1."""
+    """Return the priority in a member's report. A member that has not reported counts as 1."""
     priority: int | None = report.get("priority")
     return 1 if priority is None else priority
 
 
 def is_short_lived(report: MemberReport) -> bool:
-    """Return whether a member's report says that its node runs in a management command, which will soon end.
-
-    An older release does not report that directly. It is then inferred if the member is reluctant to lead although
-    its priority is not 0.
-    """
-    return bool(report.get("reluctant") and report.get("short_lived", priority_of(report) > 0))
+    """Return whether a member's report says that its node runs in a management command, which will soon end."""
+    return bool(report.get("reluctant") and report.get("short_lived"))
 
 
 def is_lasting(report: MemberReport) -> bool:
@@ -303,10 +287,9 @@ def promotable(heard: Mapping[str, MemberReport]) -> frozenset[str]:
     return frozenset(peer for peer, report in heard.items() if is_lasting(report))
 
 
-def _reached_by(report: MemberReport) -> frozenset[str] | None:
-    """Return the other voters that a member hears from, or None if its release does not report them."""
-    reaches = report.get("reaches")
-    return frozenset(map(str, reaches)) if isinstance(reaches, list | tuple) else None
+def _reached_by(report: MemberReport) -> frozenset[str]:
+    """Return the other voters that a member hears from."""
+    return frozenset(map(str, report.get("reaches") or ()))
 
 
 def _rank(report: MemberReport) -> int:

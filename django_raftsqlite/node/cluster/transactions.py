@@ -6,14 +6,14 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
 from ...sqlite.replay.locks import INTERNAL
 from ...sqlite.replay.row_locks import Holders, waits_for
 from ..api import Ended
-from ..messages import MemberReport, Message, RaftPort
+from ..messages import Message, RaftPort
 from ..threads import Latch
 from .lease import LeaseQueue, Turn
 from .member_reports import MemberReports
@@ -151,8 +151,7 @@ class EndRequest(Latch[EndResult]):
 class EndRequests:
     """The exchange of operators' requests to end a transaction, which go to all connected members.
 
-    A member whose report has no list of transactions runs an older release that does not understand these requests,
-    and is skipped. Owned by the loop thread.
+    Owned by the loop thread.
     """
 
     def __init__(
@@ -172,9 +171,7 @@ class EndRequests:
             return
         self._requests[request.token] = request
         message = {"type": f"{PREFIX}end", "token": request.token, "name": request.name, "by": request.by}
-        request.awaited = {
-            peer for peer in reporting_members(self._member_reports.recent()) if self._raft.send(peer, dict(message))
-        }
+        request.awaited = {peer for peer in self._member_reports.recent() if self._raft.send(peer, dict(message))}
         self._conclude(request)
 
     def cancel(self, request: EndRequest) -> None:
@@ -207,13 +204,6 @@ class EndRequests:
         if request.awaited:
             return
         self.cancel(request)
-        silent = sorted(
-            {*self._raft.view.members.by_address} - {self._address, *reporting_members(self._member_reports.recent())}
-        )
-        but = f"; no answer from {', '.join(silent)}, which is down or runs an older release" if silent else ""
+        silent = sorted({*self._raft.view.members.by_address} - {self._address, *self._member_reports.recent()})
+        but = f"; no answer from {', '.join(silent)}, which is unreachable" if silent else ""
         request.set(EndResult(False, f"there is no transaction {request.name}{but}"))
-
-
-def reporting_members(heard: Mapping[str, MemberReport]) -> set[str]:
-    """Return the members whose reports include a list of transactions."""
-    return {peer for peer, report in heard.items() if report.get("transactions") is not None}

@@ -140,7 +140,7 @@ class SnapshotTarget:
         members = bytes(message["members"])
         if peer != view.leader or index < self._upkeep.useful_from or not members:
             return
-        members += bytes(message.get("terms", b""))  # the first release does not send the terms
+        members += bytes(message["terms"])
         if transfer is not None:
             if transfer.id == message["id"]:
                 transfer.source = peer

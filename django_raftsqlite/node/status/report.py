@@ -17,7 +17,7 @@ from ..cluster.leader import Leader
 from ..cluster.lease import LeaseQueue
 from ..cluster.member_reports import MemberReports
 from ..cluster.preference import Preference, critical_zones, is_short_lived, priority_of
-from ..cluster.transactions import FIELDS, Transactions, reporting_members
+from ..cluster.transactions import FIELDS, Transactions
 from ..disk_space import DiskSpace
 from ..integrity.divergence import Divergence
 from ..integrity.note import FileNote
@@ -188,7 +188,7 @@ class Report:
     def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
         """Return the transactions of this node and of each member that reports transactions."""
         reports = self._member_reports.recent()
-        others = {peer: reports[peer]["transactions"] for peer in reporting_members(reports)}
+        others = {peer: report.get("transactions") or [] for peer, report in reports.items()}
         return {self._config.address: self._transactions.to_report(), **others}
 
     def _role(self, view: RaftView) -> str:

@@ -133,7 +133,7 @@ class Elections:
 
         The evidence is that this member has committed an entry with a later term but a lower index than the peer's.
         The peer's log has then diverged, so the peer's report is discarded and no longer keeps this member from
-        leading. An older release may report no term, which is stored as 0 and proves nothing.
+        leading. An unknown term is stored as 0, and proves nothing.
         """
         raft = self._raft
         commit = raft.commit_index

@@ -443,15 +443,14 @@ class Replica:
             if silence < self._raft.min_election_timeout and self._elections.bytes_arrived(peer, now - silence):
                 self._pings.send(peer)
 
-    def require_protocol(self, protocol: int) -> None:
-        """Record the protocol version that the cluster uses, and resume admitting members."""
-        self._pings.protocol = protocol
+    def resume_admissions(self) -> None:
+        """Resume admitting members, because the cluster's protocol version has been raised."""
         self.membership.closed_in = None
 
     def expect_protocol(self) -> None:
         """Stop admitting new members while this leader raises the cluster's protocol version.
 
-        Admissions resume with :meth:`require_protocol`, or when the term ends.
+        Admissions resume with :meth:`resume_admissions`, or when the term ends.
         """
         self.membership.closed_in = self.term
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Sequence
 
-from ...common.protocols import PINGS_SINCE
 from .. import clock
 from ..config import RaftConfig
 from ..engine.consensus import Consensus
@@ -128,7 +127,6 @@ class Pings:
         self._outbox = outbox
         self._round_trips = round_trips
         self._reluctance = reluctance
-        self.protocol = config.protocols[0]
 
     def tick(self, now: float) -> None:
         """Ping the peers that are due."""
@@ -137,8 +135,8 @@ class Pings:
                 self._round_trips.ping_sent(peer, self._outbox.seq, now)
 
     def send(self, peer: str) -> bool:
-        """Ping a peer, if the cluster's protocol has pings. Return whether the ping was sent."""
-        return self.protocol >= PINGS_SINCE and self._outbox.send(peer, {"type": "ping"})
+        """Ping a peer, and return whether the ping was sent."""
+        return self._outbox.send(peer, {"type": "ping"})
 
     def answered(self, peer: str, seq: int) -> None:
         """Handle the pong for ping ``seq``, and update the election timeout unless the settings fix the timeout."""

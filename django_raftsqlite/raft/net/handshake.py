@@ -24,9 +24,8 @@ A hello names the oldest and the newest protocol version that the sender support
 common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
 goes into the facts.
 
-The package's first release cannot connect, because it expects another value of the fact ``functions``. That release
-is recognized by the names of its facts, and is refused as too old. The protocol number cannot identify the release,
-because every new cluster begins at protocol 1.
+A release before 0.4.0 is refused by its version number, because members rely on the messages that 0.4.0 knows. The
+protocol version cannot identify a release, since every new cluster begins at protocol 1.
 """
 
 from __future__ import annotations
@@ -50,8 +49,7 @@ MAGIC = "django-raftsqlite"
 MAX_FACT_LENGTH = 512
 """The maximum length, in characters, of one value that a handshake reports, such as the SQLite version."""
 
-_FIRST_FACTS = frozenset({"sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions"})
-_FIRST_PROTOCOL = 2
+_TOO_OLD = ("0.1.", "0.2.", "0.3.")
 _NONCE = 32
 _PROOF = 32
 _REFUSAL = 300
@@ -250,14 +248,6 @@ class Hello:
     member: bytes
     fresh: bool
 
-    @property
-    def of_first_release(self) -> bool:
-        """Whether the sender runs the first release of this package, which is too old to connect.
-
-        The first two releases report the same version number, so the first is recognized by the keys in ``facts``.
-        """
-        return self.protocols[1] <= _FIRST_PROTOCOL and self.facts.keys() == _FIRST_FACTS
-
     def wire(self) -> dict[str, Any]:
         """Return the hello as a message to send."""
         return {
@@ -417,10 +407,10 @@ class Handshake:
 
     def _check(self, hello: Hello) -> None:
         identity = self._identity
-        if hello.of_first_release:
+        if hello.package.startswith(_TOO_OLD):
             raise HandshakeError(
-                f"{_short(hello.source)} runs the first release, which is too old for {__version__}. Upgrade all "
-                "nodes to 0.2.0 first, or stop all nodes and upgrade them together",
+                f"{_short(hello.source)} runs {MAGIC} {_short(hello.package)}, which is too old for {__version__}. "
+                "Upgrade all nodes to 0.4.0 first, release by release, or stop all nodes and upgrade them together",
                 reply=True,
             )
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:

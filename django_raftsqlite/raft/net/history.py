@@ -26,7 +26,7 @@ def marks(log: RaftLog) -> str:
     The summary is the commit index, followed by ``index.term:checksum`` for a sample of entries, as in
     ``"16 16.2:0a1b2c3d 17.2:..."``. The sample has the newest entries, the first entries of the latest terms, and
     older entries at growing distances, up to MAX_FACT_LENGTH characters. If the log begins at the commit index, that
-    entry has no checksum, because a snapshot's first entry is made up. Older releases ignore such a mark.
+    entry has no checksum, because a snapshot's first entry is made up.
     """
     if log.fault is not None:
         return ""

@@ -32,7 +32,7 @@ class Member:
         config = NodeConfig(Path("db"), "a", ("a",), **options)
         self.preference = Preference(config, self.asked.append, lambda: None, lookup)
 
-    def run(self, seconds: float, *, protocol: int = 4, at_work: bool = False) -> list[str]:
+    def run(self, seconds: float, *, at_work: bool = False) -> list[str]:
         """Let time pass, with an entry in each report. Return who was asked to lead meanwhile."""
         self.asked.clear()
         members = SimpleNamespace(voters={"a", "b", "c"}, by_address=dict.fromkeys("abcd"))
@@ -41,9 +41,15 @@ class Member:
         for _ in range(int(2 * seconds)):
             self.now += 0.5
             commit = int(2 * self.now)
-            usual = {"reluctant": False, "heard": self.now, "commit": commit, "applied": commit - self.behind}
+            usual = {
+                "reluctant": False,
+                "reaches": ["a", "b", "c"],
+                "heard": self.now,
+                "commit": commit,
+                "applied": commit - self.behind,
+            }
             heard = {peer: {**usual, **report} for peer, report in self.reports.items()}
-            self.preference.tick(view, heard, protocol=protocol, at_work=at_work)
+            self.preference.tick(view, heard, at_work=at_work)
         return self.asked
 
     def reign(self, leader: str, seconds: float) -> None:
@@ -109,11 +115,6 @@ def test_handovers_that_fail_become_rarer(member: Member) -> None:
 def test_a_transaction_at_work_delays_the_handover_for_a_limited_time(member: Member) -> None:
     assert member.run(STEADY_SECONDS + HANDOVER_TIMEOUT_SECONDS - 1, at_work=True) == []
     assert member.run(2, at_work=True) == ["b"]
-
-
-def test_nobody_is_asked_before_the_group_uses_the_protocol_of_priorities(member: Member) -> None:
-    assert member.run(2 * STEADY_SECONDS, protocol=3) == []
-    assert member.run(0.5) == ["b"]
 
 
 def test_a_transfer_suspends_priorities_for_an_hour(member: Member) -> None:
@@ -189,10 +190,8 @@ def test_priority_0_keeps_a_following_cluster_only_while_it_leads_the_site() -> 
         assert tiny.preference.successors(frozenset("bc"), sound=True) == frozenset(heirs)
 
 
-@pytest.mark.parametrize(
-    "report", [{"stuck": "full"}, {"reluctant": True, "short_lived": True}, {"reaches": ["a"]}, {"reaches": None}]
-)
-def test_a_following_cluster_skips_a_sites_leader_that_is_unfit_or_of_an_older_release(
+@pytest.mark.parametrize("report", [{"stuck": "full"}, {"reluctant": True, "short_lived": True}, {"reaches": ["a"]}])
+def test_a_following_cluster_skips_a_sites_leader_that_is_unfit(
     report: dict[str, Any],
 ) -> None:
     member = following("c")
@@ -216,12 +215,10 @@ def test_only_a_member_that_has_reported_a_lasting_process_may_be_promoted() -> 
     heard: dict[str, dict[str, Any]] = {
         "server": {"reluctant": False, "short_lived": False, "priority": 1},
         "tie-breaker": {"reluctant": True, "short_lived": False, "priority": 0},
-        "older tie-breaker": {"reluctant": True, "priority": 0},
         "command": {"reluctant": True, "short_lived": True, "priority": 0},
-        "older command": {"reluctant": True, "priority": 1},
         "of an earlier session": {"short_lived": False, "priority": 1},
     }
-    assert promotable(heard) == {"server", "tie-breaker", "older tie-breaker"}
+    assert promotable(heard) == {"server", "tie-breaker"}
 
 
 @pytest.mark.parametrize(
