@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -31,7 +32,7 @@ from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
-from ..sqlite.text import DEFINING, DML, has_from, statements, traits
+from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .capabilities import refuse_if_members_differ
 from .cooperative import CooperativeTransaction
 from .counting import Counting, Inserted
@@ -43,6 +44,8 @@ from .read_committed import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Mode, Transaction
 from .types import adapt_all
+
+_LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
 
 
 class Executor:
@@ -147,8 +150,8 @@ class Executor:
         if classified.counting:
             reader.connection.counters.continue_from(self.counting.counts())
         answer = self.functions.select(reader, sql, parameters)
-        if "defer_foreign_keys" in self._pragmas and has_from(sql):  # Only a read of a table starts a transaction.
-            self._end_deferral()
+        if "defer_foreign_keys" in self._pragmas and has_keyword(sql, "FROM"):
+            self._end_deferral()  # Only a read of a table starts a transaction.
         return answer
 
     def run_many(self, sql: str, sets: Iterable[Any]) -> int:
@@ -341,7 +344,10 @@ class Executor:
         """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
         if "raftsqlite_time" not in classified.functions:
             return sql
-        return sql.replace("raftsqlite_time()", f"({self._node.log_time(writes=True)})")
+        now = f"({self._node.log_time(writes=True)})"
+        for call in reversed(list(_LOG_TIME.finditer(masked(sql)))):
+            sql = sql[: call.start()] + now + sql[call.end() :]
+        return sql
 
     def _send(
         self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ..sqlite.entry import SQLiteValue
+from ..sqlite.text import masked
 from .types import adapt_all
 
 MAX_PARAMETERS: Final = 32_766
@@ -48,7 +49,7 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
             return f" ({literal}+0) "  # In ORDER BY and GROUP BY, a bare integer would be the number of a column.
         return f" {literal} "  # Without the spaces, "10-?" would become "10--5", which begins a comment.
 
-    if re.search(r"\?\d", sql) is not None:
+    if re.search(r"\?\d", masked(sql)) is not None:
         return sql, adapted
     try:
         text = _TOKEN.sub(replace, sql)

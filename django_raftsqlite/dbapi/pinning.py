@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from ..sqlite.entry import NewIds, Parameters, Result, Statement
-from ..sqlite.text import Token, folded, located_tokens, quoted
+from ..sqlite.text import MAX_CACHED_LENGTH, Token, folded, located_tokens, quoted, tokens
 from .script import Step
 
 _ROWID_NAMES = frozenset({"rowid", "oid", "_rowid_"})
@@ -72,7 +73,7 @@ class NewRows:
             return
         step.ids.append(ids)
         key = ids.table, folded(ids.column)
-        self._all.append(rows := _NewRows(step, seen=bool(result.rows) and _mentions(folded(sql), *key)))
+        self._all.append(rows := _NewRows(step, seen=bool(result.rows) and _mentions(sql, *key)))
         if not rows.seen:
             unseen = self._unseen.setdefault(key, [])
             unseen[_place(unseen, ids.first) :] = [rows]  # those with higher ids were undone
@@ -81,9 +82,8 @@ class NewRows:
         """Record that the application has got a statement's result."""
         if not (self._unseen and result.rows):
             return
-        text = folded(sql)
         for (table, column), unseen in self._unseen.items():
-            if _mentions(text, table, column):
+            if _mentions(sql, table, column):
                 self._mentioned[table] = len(self._all)
                 for number in (value for row in result.rows for value in row if isinstance(value, int)):
                     if (place := _place(unseen, number)) < len(unseen) and unseen[place].step.ids[-1].first <= number:
@@ -125,11 +125,13 @@ def _place(inserts: list[_NewRows], number: int) -> int:
 
 
 def _mentions(sql: str, table: str, column: str) -> bool:
-    return _within(table, sql) and any(_within(name, sql) for name in (column, *_ANY_COLUMN))
+    words = _words(sql) if len(sql) <= MAX_CACHED_LENGTH else _words.__wrapped__(sql)
+    return table in words and not words.isdisjoint((column, *_ANY_COLUMN))
 
 
-def _within(name: str, sql: str) -> bool:
-    return name in sql or '"' in name
+@lru_cache(maxsize=256)
+def _words(sql: str) -> frozenset[str]:
+    return frozenset(folded(token.name) for token in tokens(sql))
 
 
 def _is_automatic(step: Step) -> bool:
@@ -232,7 +234,7 @@ def _parse(sql: str, key: set[str]) -> list[list[_Value]]:
         depth += token.text == "("
         parameters += token.text == "?"
         before = token
-    shape = _SHAPE.fullmatch(" ".join(token.text.upper() if token.kind != "quoted" else "_" for token in outer))
+    shape = _SHAPE.fullmatch(" ".join(each.text.upper() if each.kind in {"word", "other"} else "_" for each in outer))
     if shape is None or (upserts := shape["rest"].count("ON CONFLICT")) > 1 or "CONFLICT DO UPDATE" in shape["rest"]:
         raise CannotPin
     count = 1 + shape["rows"].count("(")

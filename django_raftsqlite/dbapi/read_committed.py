@@ -35,7 +35,6 @@ class ReadCommittedTransaction(CooperativeTransaction):
     """
 
     takes_locks = True
-    _comparable = True  # whether the changes of all writes were small enough to record
     _waited = False
 
     def keep_turn(self) -> None:
@@ -99,7 +98,6 @@ class ReadCommittedTransaction(CooperativeTransaction):
             return
         if isinstance(outcome, Result) and outcome.footprint is not None:
             step.locks, step.digest, step.pinned = outcome.footprint
-            self._comparable = self._comparable and bool(step.digest)
         super()._record_write(step, outcome)
 
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
@@ -107,9 +105,6 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if isinstance(outcome, Result) and outcome.footprint is not None:
             locks, _, checks = outcome.footprint
             self._net.append(Step(statement, sent=False, locks=locks, pinned=checks))
-
-    def _can_return(self) -> bool:
-        return self._comparable and super()._can_return()
 
     def _locks(self) -> list[RowLock] | None:
         return [lock for step in self._net for lock in step.locks] if self.takes_locks else None
@@ -145,11 +140,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if not self.takes_locks:
             super()._check_script(session)
             return
-        moved_on = session.base != self._script_base
-        if moved_on and not self._comparable:
-            raise _conflict("other writers have passed, and its changes are too large to check")
         try:
-            self._script.check(session, reads=moved_on)
+            self._script.check(session, reads=session.base != self._script_base)
         except RowLocked as blocked:
             raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
         except TransactionConflict as conflict:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import threading
+import time
 from contextlib import suppress
 
 from ..common.clock import monotonic
 from ..common.shortages import outlives_shortages, start_thread
-from ..exceptions import Error, LeaseTimeout, TransactionConflict
+from ..exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Ended, Node
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.locks import LockAction
@@ -44,14 +45,15 @@ class RowClaim:
         if not released and self._thread is not threading.current_thread():
             self._thread.join(RELEASE_SECONDS)
 
-    def wait(self, deadline: float) -> None:
+    def wait(self, deadline: float, timeout: float) -> None:
         """Wait until the lock that the transaction has queued for is free, or until its record is gone.
 
-        Raise TransactionConflict for the victim of a deadlock, and LeaseTimeout at the deadline.
+        Raise TransactionConflict for the victim of a deadlock, and LeaseTimeout at the deadline. Raise Unavailable or
+        HostLost if no process has hosted the node for ``timeout`` seconds.
         """
         name, began, index = self._transaction, monotonic(), 0
         while True:
-            index = self._node.wait_for_entry(index, timeout=POLL_SECONDS)
+            index = self._next_entry(index, timeout)
             with borrowed(self._node.readers) as reader:
                 holders = read_holders(reader)
             others = waits_for(holders, name)
@@ -65,6 +67,17 @@ class RowClaim:
                 )
             if monotonic() >= deadline:
                 raise still_locked(describe(holders, others[0]))
+
+    def _next_entry(self, index: int, timeout: float) -> int:
+        """Wait a moment for an entry after ``index``, or up to ``timeout`` for a host. Return the applied index."""
+        deadline = monotonic() + timeout
+        while True:
+            try:
+                return self._node.wait_for_entry(index, timeout=POLL_SECONDS)
+            except (Unavailable, HostLost):
+                if monotonic() >= deadline:
+                    raise
+                time.sleep(RETRY_SECONDS)
 
     @outlives_shortages
     def _keep(self) -> None:

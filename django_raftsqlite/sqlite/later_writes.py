@@ -27,7 +27,7 @@ from .errors import MalformedEntry
 from .replay.parts import decode_part, decode_parted
 from .replay.restoring import decode_restore
 from .tables import State
-from .text import tokens, traits
+from .text import has_keyword, tokens, traits
 
 REMEMBERED = 10_000
 """The number of recent request ids that are remembered, so that a resent request is not counted twice."""
@@ -156,7 +156,9 @@ class LaterWrites:
         if not transaction.statements:
             return tables is None or bool(tables)
         return any(
-            (found := traits(each.sql)).insert and found.may_return and (tables is None or _table(each.sql) in tables)
+            traits(each.sql).insert
+            and has_keyword(each.sql, "RETURNING")
+            and (tables is None or _table(each.sql) in tables)
             for each in transaction.statements
         )
 

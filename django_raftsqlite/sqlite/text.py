@@ -25,6 +25,10 @@ _TOKEN = re.compile(
 _SEMICOLON = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 """A pattern for a semicolon, or for a quoted text or comment, in which a semicolon does not end a statement."""
 
+_NOT_CODE = re.compile(
+    r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))""", re.DOTALL
+)
+
 _ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_uppercase.lower())
 
 DML = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE"})
@@ -133,6 +137,24 @@ def without_comments(sql: str) -> str:
     return _TOKEN.sub(lambda found: " " if found.lastgroup == "space" else found.group(), sql)
 
 
+def masked(sql: str) -> str:
+    """Return the text with quotes in place of strings and quoted names, and spaces in place of comments.
+
+    Search the result, in which all positions are unchanged, for keywords and parameters.
+    """
+    return _NOT_CODE.sub(lambda found: (" " if found["comment"] else '"') * len(found[0]), sql)
+
+
+def has_keyword(sql: str, keyword: str) -> bool:
+    """Return whether a text has an upper-case keyword outside of strings, longer or quoted names, and comments."""
+    return keyword in sql.upper() and re.search(rf"(?<![\w$:@]){keyword}(?![\w$])", masked(sql).upper()) is not None
+
+
+def comments(sql: str) -> Iterator[tuple[int, str]]:
+    """Yield the comments of a text, each with its position."""
+    return ((found.start(), found[0]) for found in _NOT_CODE.finditer(sql) if found["comment"])
+
+
 def renamed(sql: str, new_names: Mapping[str, str]) -> str:
     """Return the SQL with identifiers renamed by ``new_names`` (lower-case keys), except after a dot."""
     parts, before = [], ""
@@ -176,11 +198,6 @@ def _verb(sql: str) -> str:
         elif depth == 0 and token.kind == "word" and token.text.upper() in QUERIES:
             return token.text.upper()
     return verb
-
-
-def has_from(sql: str) -> bool:
-    """Return whether the statement has the keyword FROM outside of strings, quoted names and comments."""
-    return any(token.kind == "word" and token.text.upper() == "FROM" for token in tokens(sql))
 
 
 def quoted(name: str) -> str:

@@ -6,6 +6,7 @@ import re
 from math import isinf
 
 from ...common.clock import monotonic
+from ...sqlite.text import masked
 from ..cluster.lease import Turn
 
 _CHECK_AFTER_SECONDS = 1.0
@@ -24,10 +25,11 @@ class Running:
     applier interrupts without setting a reason, and the statement is then run again.
     """
 
-    __slots__ = ("_interrupted", "_since", "_sql", "meant", "stopped")
+    __slots__ = ("_endless", "_interrupted", "_since", "_sql", "meant", "stopped")
 
     def __init__(self, sql: str, *, meant: bool) -> None:
         self._sql = sql
+        self._endless: bool | None = None
         self._since = monotonic()
         self.meant = meant
         self.stopped: str | None = None
@@ -57,9 +59,14 @@ class Running:
                 seconds, 'it exceeded the sum of OPTIONS["timeout"] and OPTIONS["apply_timeout"]'
             )
         tried = not isinf(allowance.at_most)
-        if wanted and seconds > allowance.wanted and (tried or _ENDLESS.search(self._sql)):
+        if wanted and seconds > allowance.wanted and (tried or self._may_be_endless()):
             return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
         return None
+
+    def _may_be_endless(self) -> bool:
+        if self._endless is None:
+            self._endless = _ENDLESS.search(masked(self._sql)) is not None
+        return self._endless
 
 
 def _describe_interrupt(seconds: float, why: str) -> str:

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ..text import MAX_CACHED_LENGTH, Token, quoted, tokens
+from ..text import MAX_CACHED_LENGTH, Token, masked, quoted, tokens
 
 Names = frozenset[str]
 
@@ -29,7 +29,7 @@ _OPERATORS: Final = frozenset(
 """Keywords that call the function of the same name (https://sqlite.org/lang_expr.html)."""
 _BEFORE_TABLE: Final = frozenset({"exists", "from", "in", "into", "join", "references", "table", "update", "using"})
 _BEFORE_COLUMN_LIST: Final = frozenset({"exists", "into", "references", "table", "view"})
-ACTION: Final = re.compile(r"\b(CASCADE|SET\s+(NULL|DEFAULT))\b", re.IGNORECASE)
+_ACTION: Final = re.compile(r"\b(CASCADE|SET\s+(NULL|DEFAULT))\b", re.IGNORECASE)
 _EDGE: Final = Token("other", ";")
 
 
@@ -154,6 +154,11 @@ class SchemaUses:
     indexed: Mapping[str, Names]
 
 
+def has_action(sql: str) -> bool:
+    """Return whether a table's definition has a foreign key that changes rows when their parent changes."""
+    return _ACTION.search(sql) is not None and _ACTION.search(masked(sql)) is not None
+
+
 def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
     """Return which tables and views use the functions, collations and modules in ``wanted``, judging by their SQL."""
     rows: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
@@ -168,7 +173,7 @@ def schema_uses(connection: apsw.Connection, wanted: Names) -> SchemaUses:
         elif kind == "table":
             reading[table] |= used
             indexed[table] |= {name for name in used if name == collation(without_kind(name))}
-            for parent in text.words & tables if ACTION.search(sql) else ():
+            for parent in text.words & tables if has_action(sql) else ():
                 written[parent].add(table)
         else:
             written[table] |= text.words

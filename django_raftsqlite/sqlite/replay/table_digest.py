@@ -11,8 +11,10 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any
 
+import apsw
+
 from ..determinism.connections import Connection
-from ..determinism.names import ACTION, function, scan
+from ..determinism.names import function, has_action, scan
 from ..entry import SEEN_BYTES, ChangeFormat, SeenChanges, pack
 from ..tables import PREFIX
 from ..text import quoted
@@ -63,7 +65,7 @@ class ReachedTables:
             calls[table] |= text.names
             if kind != "table":
                 reaches[table] |= text.words
-            elif ACTION.search(sql):
+            elif has_action(sql):
                 for parent in text.words:
                     reaches[parent].add(table)
         while reached := self._words & calls.keys():
@@ -72,13 +74,18 @@ class ReachedTables:
                 self._words |= reaches[table]
 
 
-def hash_tables(connection: Connection, tables: Iterable[str]) -> bytes:
+def stored_values(connection: apsw.Connection, table: str) -> str:
+    """Return the result columns that select a table's stored values, with text as bytes."""
+    columns: Any = connection.execute(_STORED_COLUMNS, (table,)).fetchall()
+    return ", ".join(_VALUE.format(quoted(name)) for (name,) in columns)
+
+
+def hash_tables(connection: apsw.Connection, tables: Iterable[str]) -> bytes:
     """Hash the stored values of the tables, with one row in memory at a time."""
     digest = hashlib.blake2b(digest_size=SEEN_BYTES)
     for table in tables:
         digest.update(pack(table))
-        columns: Any = connection.execute(_STORED_COLUMNS, (table,)).fetchall()
-        if values := ", ".join(_VALUE.format(quoted(name)) for (name,) in columns):
+        if values := stored_values(connection, table):
             for row in connection.execute(f"SELECT {values} FROM {quoted(table)} NOT INDEXED", can_cache=False):
                 digest.update(pack(row))
     return digest.digest()

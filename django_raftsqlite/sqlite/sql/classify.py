@@ -8,7 +8,9 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
+from functools import cache
 from itertools import dropwhile, islice, pairwise
 from typing import Final
 
@@ -18,7 +20,7 @@ from ...exceptions import NotSupportedError, ProgrammingError
 from ..determinism.connections import Connection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
-from ..text import DML, MAX_CACHED_LENGTH, Token, is_blank, quoted, renamed, tokens, traits
+from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
 from . import pragmas
 from .definitions import check_definition
 
@@ -27,6 +29,7 @@ FOR_UPDATE_NOWAIT: Final = "/* raftsqlite: for update nowait */"
 FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
 """The markers that Django's compiler writes into a SELECT, because SQLite has no FOR UPDATE clause."""
 
+_MARKERS: Final = frozenset({FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED})
 _CACHE_SIZE: Final = 4096
 _IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
 _NO_FUNCTIONS: Final[frozenset[str]] = frozenset()
@@ -138,15 +141,22 @@ def _classify(connection: apsw.Connection, sql: str) -> Classified:
 def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     if ";" in sql:
         _prepare(connection, sql)
-    nowait, skip_locked = FOR_UPDATE_NOWAIT in sql, FOR_UPDATE_SKIP_LOCKED in sql
+    found = markers(sql).values()
     return Classified(
         Kind.READ,
         verb,
-        for_update=nowait or skip_locked or FOR_UPDATE in sql,
-        nowait=nowait,
-        skip_locked=skip_locked,
+        for_update=bool(found),
+        nowait=FOR_UPDATE_NOWAIT in found,
+        skip_locked=FOR_UPDATE_SKIP_LOCKED in found,
         counting=may_count(sql),
     )
+
+
+def markers(sql: str) -> dict[int, str]:
+    """Return the comments of a SELECT that stand for FOR UPDATE, by position."""
+    if "/* raftsqlite: " not in sql:
+        return {}
+    return {start: text for start, text in comments(sql) if text in _MARKERS}
 
 
 def may_count(sql: str) -> bool:
@@ -276,7 +286,7 @@ def _same_setting(present: str, requested: str) -> bool:
 
 
 def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    if PREFIX in sql.lower():
+    if PREFIX in sql.lower() and any(_is_internal(token, verb) for token in tokens(sql)):
         raise NotSupportedError(f"The tables named {PREFIX}* are the node's own; a statement may not write to them.")
     if verb == "CREATE":
         check_definition(connection, sql)
@@ -312,7 +322,7 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         raise NotSupportedError(
             "load_extension() cannot be replicated; register functions with OPTIONS['functions']."
         )
-    if "fts5_locale(" in sql.lower().replace(" ", "") and not _of_modules(connection, details.changed):
+    if _calls(sql, "fts5_locale") and not _of_modules(connection, details.changed):
         raise NotSupportedError(
             "fts5_locale() differs between nodes: a write may pass its result only to an FTS5 table."
         )
@@ -327,6 +337,19 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         updated=details.updated,
         selects=_selects(sql, verb, prepared=details.selects),
         counting=counting,
+    )
+
+
+def _is_internal(token: Token, verb: str) -> bool:
+    """Return whether a token may name one of the node's own tables. SQLite accepts a string as a name."""
+    is_text = token.kind == "string" and verb in DML and not token.name.isidentifier()
+    return token.name.lower().startswith(PREFIX) and not is_text
+
+
+def _calls(sql: str, function: str) -> bool:
+    """Return whether the text calls a function, even in a trigger's body, which the authorizer does not report."""
+    return function in sql.lower() and any(
+        name.name.lower() == function and following.text == "(" for name, following in pairwise(tokens(sql))
     )
 
 
@@ -349,7 +372,7 @@ def _selects(sql: str, verb: str, *, prepared: bool) -> bool:
     multi-row VALUES, UPDATE ... FROM and ALTER TABLE, and misses some cases of `IN (SELECT ...)`.
     """
     if verb in DML:
-        return "SELECT" in sql.upper() or (prepared and not _inserts(verb)) or _is_in_table(sql)
+        return has_keyword(sql, "SELECT") or (prepared and not _inserts(verb)) or _is_in_table(sql)
     return prepared and verb == "CREATE"
 
 
@@ -503,8 +526,14 @@ def _by_text(sql: str) -> _Prepared:
 
 def _is_physical(table: str) -> bool:
     if table.startswith("pragma_"):
-        return table.removeprefix("pragma_") not in pragmas.LOGICAL
+        return table.removeprefix("pragma_") in _all_pragmas() - pragmas.LOGICAL
     return table in {"dbstat", "sqlite_dbpage"}
+
+
+@cache
+def _all_pragmas() -> frozenset[str]:
+    with closing(apsw.Connection(":memory:")) as connection:
+        return frozenset(str(name) for (name,) in connection.execute("PRAGMA pragma_list"))
 
 
 def _refuse_stacked() -> None:

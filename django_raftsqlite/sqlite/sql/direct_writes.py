@@ -8,6 +8,7 @@ scratch. The answer depends on the schema, so a direct write is not applied if t
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
@@ -20,7 +21,7 @@ from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import Connection
 from ..tables import load_definitions, read_protocol
-from ..text import DML, Token, tokens
+from ..text import DML, Token, masked, tokens
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
@@ -43,6 +44,7 @@ _NAMES: Final = """
 _ALLOWED_NAMES: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
 _KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"
 _NOT_CALLS: Final = frozenset(_KEYWORDS.split())
+_REPLACE: Final = re.compile(r"\b(REPLACE\s+INTO|(UPDATE\s+OR|ON\s+CONFLICT)\s+REPLACE)\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +97,7 @@ class Schema:
         return True
 
     def _removes_keys(self, sql: str, classified: Classified) -> bool:
-        return (
-            classified.keyword == "DELETE" or "REPLACE" in sql.upper() or not classified.updated.isdisjoint(self.keys)
-        )
+        return classified.keyword == "DELETE" or _replaces(sql) or not classified.updated.isdisjoint(self.keys)
 
     def c_functions_for(self, found: Classified) -> frozenset[str]:
         """Return the functions relying on the C library that a write may call through triggers, indexes etc."""
@@ -189,12 +189,17 @@ def _read(connection: Connection, known: _References) -> Schema:
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
     # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.
-    running |= {table for _, table, sql in rows if table in searched and "REPLACE" in sql.upper()}
+    running |= {table for _, table, sql in rows if table in searched and _replaces(sql)}
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
     return Schema(
         definitions, cookie, direct, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
     )
+
+
+def _replaces(sql: str) -> bool:
+    """Return whether a write or a table's definition resolves collisions by REPLACE."""
+    return "REPLACE" in sql.upper() and _REPLACE.search(masked(sql)) is not None
 
 
 def _with_parents(tables: Iterable[str], acting: list[tuple[str, str]]) -> frozenset[str]:

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
-from typing import NamedTuple
+from itertools import islice
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
-from ..text import MAX_CACHED_LENGTH, Token, folded, outer_tokens
+import apsw
 
-MARKER = "/* raftsqlite: for update"
-"""The start of the comments that stand for FOR UPDATE."""
+from ..entry import Parameters, Row
+from ..text import MAX_CACHED_LENGTH, Token, folded, outer_tokens, quoted
+from .classify import markers
+from .table_keys import TableKeys
 
+_ROOT_PAGES = (
+    "SELECT tbl_name, rootpage FROM sqlite_schema WHERE type IN ('table', 'index') UNION VALUES ('sqlite_schema', 1)"
+)
+_SLICE = re.compile(r"LIMIT\s+(-1|[0-9]{1,15})(?:\s+OFFSET\s+([0-9]{1,15}))?", re.IGNORECASE)
 _OPTIONS = re.compile(r"/\* raftsqlite: (no key )?of ([^*]*)\*/")
 _COMBINING = frozenset({"DISTINCT", "GROUP", "HAVING", "OVER", "WINDOW", "UNION", "INTERSECT", "EXCEPT", "WITH"})
 _NO_ALIAS = frozenset({"INNER", "LEFT", "RIGHT", "FULL", "CROSS", "NATURAL", "JOIN", "ON", "USING", "INDEXED", "NOT"})
@@ -28,20 +35,51 @@ def locking_options(of: Iterable[str], *, no_key: bool) -> str:
 class LockingSelect(NamedTuple):
     """A SELECT whose rows each come from one row of every table. The first four fields divide its text.
 
-    ``locked`` maps the alias of each table whose rows are locked to that table.
+    ``limit`` and ``offset`` replace a LIMIT clause that consists of numbers, and are otherwise None and 0. ``locked``
+    maps the alias of each table whose rows are locked to that table.
     """
 
     columns: str
     sources: str
     condition: str
     ending: str
+    limit: int | None
+    offset: int
     locked: dict[str, str]
     no_key: bool
 
-    def extended(self, columns: Iterable[str], conditions: Iterable[str]) -> str:
-        """Return the SELECT with further result columns at the end, and with further conditions."""
+    def extended(self, columns: Iterable[str], conditions: Iterable[str], limit: int | None, offset: int) -> str:
+        """Return the SELECT with further result columns at the end, further conditions, and the given slice."""
         where = " AND ".join([f"({self.condition}\n)", *conditions])
-        return f"{', '.join([self.columns, *columns])} {self.sources}\nWHERE {where} {self.ending}"
+        sliced = "" if limit is None and not offset else f"\nLIMIT {-1 if limit is None else limit} OFFSET {offset}"
+        return f"{', '.join([self.columns, *columns])} {self.sources}\nWHERE {where} {self.ending}{sliced}"
+
+
+class KeyedSelect:
+    """A locking SELECT with the keys of its locked ``tables``, by alias. ``columns`` are added to name the rows."""
+
+    def __init__(self, select: LockingSelect, tables: dict[str, TableKeys]) -> None:
+        self.select = select
+        self.tables = tables
+        self._key_columns = {
+            alias: [f"{quoted(alias)}.{column}" for column in table.identity.expressions]
+            for alias, table in tables.items()
+        }
+        self.columns = [column for key in self._key_columns.values() for column in key]
+
+    def keys(self, row: Row) -> list[tuple[str, Row]]:
+        """Return the alias and name of each locked table's row in a result's row. An outer join may have none."""
+        values = iter(row[-len(self.columns) :])
+        found = [(alias, tuple(islice(values, len(key)))) for alias, key in self._key_columns.items()]
+        return [(alias, key) for alias, key in found if None not in key]
+
+    def without(self, rows: Collection[tuple[str, Row]]) -> list[str]:
+        """Return the conditions that leave out some rows, which are named as by :meth:`keys`."""
+        conditions = []
+        for alias, columns in self._key_columns.items():
+            if keys := [f"({', '.join(map(apsw.format_sql_value, key))})" for each, key in rows if each == alias]:
+                conditions.append(f"(({', '.join(columns)}) IN (VALUES {', '.join(keys)})) IS NOT 1")
+        return conditions
 
 
 def parse_locking_select(sql: str) -> LockingSelect | None:
@@ -54,7 +92,7 @@ def _parse(sql: str) -> LockingSelect | None:
     outer = [(start, token) for start, token in outer_tokens(sql) if token.text != ";"]
     words = {token.text.upper(): start for start, token in reversed(outer) if token.kind == "word"}
     last = outer[-1][0] + len(outer[-1][1].text)
-    if "FROM" not in words or not _COMBINING.isdisjoint(words) or sql.find(MARKER) < last:
+    if "FROM" not in words or not _COMBINING.isdisjoint(words) or min(markers(sql), default=0) < last:
         return None
     begin, ending = words["FROM"], min(words.get("ORDER", last), words.get("LIMIT", last))
     where = words.get("WHERE", ending)
@@ -65,9 +103,11 @@ def _parse(sql: str) -> LockingSelect | None:
         return None
     condition = sql[where + len("WHERE") : ending] if "WHERE" in words else "1"
     locked = {alias: tables[alias] for alias in of or tables}
-    return LockingSelect(
-        sql[:begin], sql[begin:where], condition, sql[ending:last], locked, bool(options and options[1])
-    )
+    limit, offset = None, 0
+    if sliced := _SLICE.fullmatch(sql, words.get("LIMIT", last), last):
+        last, limit, offset = sliced.start(), None if sliced[1] == "-1" else int(sliced[1]), int(sliced[2] or 0)
+    no_key = bool(options and options[1])
+    return LockingSelect(sql[:begin], sql[begin:where], condition, sql[ending:last], limit, offset, locked, no_key)
 
 
 def _sources(clause: list[Token]) -> dict[str, str]:
@@ -79,3 +119,25 @@ def _sources(clause: list[Token]) -> dict[str, str]:
             renamed = following.kind != "other" and following.text.upper() not in _NO_ALIAS
             found[(following if renamed else table).name] = folded(table.name)
     return found
+
+
+def tables_read(connection: apsw.Connection, sql: str, parameters: Parameters) -> set[str]:
+    """Return the stored and virtual tables that a SELECT reads, also through views, in lower case.
+
+    The answer comes from the compiled program, since SQLite's authorizer misses a table that only USING refers to.
+    """
+
+    def opened(query: str, bindings: Parameters = None) -> set[int | str]:
+        """Return the root page of each opened table or index, and the address of each opened virtual table."""
+        program: Any = connection.execute(f"EXPLAIN {query}", bindings, can_cache=False)
+        operand = {"OpenRead": 3, "ReopenIdx": 3, "VOpen": 5}
+        return {step[operand[step[1]]] for step in program if step[1] in operand}
+
+    found = opened(sql.lstrip("; \t\r\n"), parameters)
+    stored: Any = connection.execute(_ROOT_PAGES).fetchall()
+    virtual = any(isinstance(each, str) for each in found)
+    return {
+        folded(table)
+        for table, page in stored
+        if (page in found if page else virtual and found & opened(f"SELECT 1 FROM {quoted(table)}"))
+    }

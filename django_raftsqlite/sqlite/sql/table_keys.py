@@ -50,6 +50,7 @@ class TableKeys:
     reservable: bool
     has_rowid: bool
     has_triggers: bool
+    ignores_collisions: bool
 
     def identify(self, row: Sequence[Any]) -> Row:
         """Return the values that name a row."""
@@ -131,6 +132,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         reservable="AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words),
         has_rowid=not kinds[0][0],
         has_triggers="TRIGGER" in sql_of,
+        ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
     )
 
 

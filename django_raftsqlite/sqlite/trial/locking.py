@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from itertools import islice, pairwise, takewhile
+from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 import apsw
 
 from ..determinism.connections import Connection
 from ..entry import Footprint, Pinned, Result, Row, RowLock, Statement, result_digest
-from ..errors import convert_error
+from ..errors import StatementError, convert_error
 from ..replay.digest import Recorder
 from ..replay.execution import run
 from ..replay.row_locks import (
@@ -28,15 +29,17 @@ from ..replay.row_locks import (
     describe,
     redefined_names,
 )
-from ..sql.classify import FOR_UPDATE_SKIP_LOCKED
-from ..sql.selects import MARKER, LockingSelect, parse_locking_select
+from ..sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
+from ..sql.selects import KeyedSelect, parse_locking_select, tables_read
 from ..sql.table_keys import TableKeys
-from ..text import DDL, names, outer_tokens, quoted, target_table, traits
+from ..text import DDL, has_keyword, masked, quoted, target_table, traits
 from .touched_rows import KeysOf, Reference, TouchedRows
 
-IS_FREE = "_raftsqlite_is_free"
-"""The SQL function of scratch by which SKIP LOCKED leaves rows out."""
-
+_VERB = re.compile(r"\b(INSERT|UPDATE)\b(\s+OR\s+\w+)?", re.IGNORECASE)
+_UPSERT = re.compile(r"\bON\s+CONFLICT\s*(\(|DO\b)", re.IGNORECASE)
+_SKIPPING = re.compile(
+    r"\b((INSERT|UPDATE)\s+OR\s+IGNORE|DO\s+NOTHING|DO\s+UPDATE\b.*\bWHERE)\b", re.IGNORECASE | re.DOTALL
+)
 _COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY, apsw.SQLITE_CONSTRAINT_ROWID}
 
 
@@ -70,7 +73,6 @@ class Locking:
         self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
         self._references: list[Reference] = []
         self._referring: list[RowLock] = []
-        self._selected: list[TableKeys] = []
         self.undid_changes = False
 
     def run(self, statement: Statement) -> Result:
@@ -84,7 +86,7 @@ class Locking:
             return self._write(statement)
         if kind.verb in DDL:
             self._acquire(self._whole(redefined_names(sql)))
-        elif kind.verb == "SELECT" and MARKER in sql:
+        elif kind.verb == "SELECT" and markers(sql):
             return self._select(statement)
         return run(self._connection, statement)
 
@@ -95,11 +97,6 @@ class Locking:
         """
         parents = (each.parent for each in self._references if each.remains(self._connection))
         self._wait_for(parents, () if self._locker.takes_locks else self._referring)
-
-    def is_free(self, number: Any, *key: Any) -> bool:
-        """Return whether a row of the running SELECT's table ``number`` can be locked at once."""
-        table = self._selected[number]
-        return not self._blockers(RowLock(table.name, table.identity.key(key), LOCKED))
 
     def _write(self, statement: Statement) -> Result:
         target, takes_locks = target_table(statement.sql), self._locker.takes_locks
@@ -117,10 +114,10 @@ class Locking:
             if references := [each for each in touched.references() if self._blockers(each.parent)]:
                 self._references += references
                 self._referring += [lock for lock in locks if lock not in new]
-            if _may_skip_rows(statement.sql):
+            if _may_skip_rows(statement.sql, self._keys_of(target)):
                 self._wait_for_colliding(statement, set(locks))
         if takes_locks:
-            result.footprint = Footprint(locks, touched.digest, touched.pinned(target, result.rowcount))
+            result.footprint = Footprint(locks, touched.digest(), touched.pinned(target, result.rowcount))
         return result
 
     def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
@@ -167,44 +164,77 @@ class Locking:
 
     def _select(self, statement: Statement) -> Result:
         select = parse_locking_select(statement.sql)
-        tables = [self._keys_of(table) for table in select.locked.values()] if select else [None]
-        self._selected = [table for table in tables if table is not None]
-        if select is None or len(self._selected) < len(tables):
-            locks = self._whole(names(statement.sql))
+        named = {} if select is None else {alias: self._keys_of(table) for alias, table in select.locked.items()}
+        tables = {alias: table for alias, table in named.items() if table is not None}
+        if select is None or not tables or len(tables) < len(named):
+            locks = self._tables_read(statement)
             self._acquire(locks)
             result, checks = run(self._connection, statement), [self._check("SELECT 1", [])]
         else:
-            result, rows = self._select_with_keys(select, statement)
+            result, rows = self._select_with_keys(KeyedSelect(select, tables), statement)
             mode = LOCKED if select.no_key else LOCKED | KEY
             locks = [RowLock(table.name, table.identity.key(key), mode) for table, key in rows]
             self._acquire(locks)
-            checks = list(self._checks(rows))
+            checks = list(self._checks(tables.values(), rows))
         if self._locker.takes_locks:
             result.footprint = Footprint(locks, b"", checks)
         return result
 
+    def _tables_read(self, statement: Statement) -> list[RowLock]:
+        """Return a lock on each table that a SELECT reads. Raise StatementError if one of them cannot be locked."""
+        tables = tables_read(self._connection, statement.sql, statement.parameters)
+        if self._locker.takes_locks and (others := sorted(name for name in tables if not self._keys_of(name))):
+            why = f"select_for_update() cannot lock {others[0]}, which is a virtual or internal table"
+            raise StatementError(0, f"{why}: select the rows of an ordinary table instead", "unsupported")
+        return self._whole(tables)
+
     def _select_with_keys(
-        self, select: LockingSelect, statement: Statement
+        self, keyed: KeyedSelect, statement: Statement
     ) -> tuple[Result, list[tuple[TableKeys, Row]]]:
         """Run a locking read. Return its result, and the table and name of each row that it locks."""
-        keys = [
-            [f"{quoted(alias)}.{column}" for column in table.identity.expressions]
-            for alias, table in zip(select.locked, self._selected, strict=True)
-        ]
-        free = [f"{IS_FREE}({number}, {', '.join(key)})" for number, key in enumerate(keys)]
-        skips = self._holders and FOR_UPDATE_SKIP_LOCKED in statement.sql
-        added = [column for key in keys for column in key]
-        result = run(self._connection, statement._replace(sql=select.extended(added, free if skips else ())))
-        rows = []
-        for row in result.rows:
-            values = iter(row[-len(added) :])
-            rows += [(table, tuple(islice(values, len(table.identity.expressions)))) for table in self._selected]
-        shown = Result((result.columns or ())[: -len(added)], [row[: -len(added)] for row in result.rows])
-        return shown, [(table, key) for table, key in rows if None not in key]
+        select, added = keyed.select, len(keyed.columns)
+        if self._holders and FOR_UPDATE_SKIP_LOCKED in markers(statement.sql).values():
+            result = self._select_free(keyed, statement)
+        else:
+            sql = select.extended(keyed.columns, (), select.limit, select.offset)
+            result = run(self._connection, statement._replace(sql=sql))
+        shown = Result((result.columns or ())[:-added], [row[:-added] for row in result.rows])
+        return shown, [(keyed.tables[alias], key) for row in result.rows for alias, key in keyed.keys(row)]
 
-    def _checks(self, rows: list[tuple[TableKeys, Row]]) -> Iterator[Pinned]:
+    def _select_free(self, keyed: KeyedSelect, statement: Statement) -> Result:
+        """Run a SELECT with SKIP LOCKED.
+
+        SQLite sorts first, and returns a spare row for each lock, so that only a few rows need a test. If a join
+        repeats locked rows so often that the spare rows run out, the SELECT runs again without the locked ones.
+        """
+        select, names = keyed.select, {table.name for table in keyed.tables.values()}
+        others = [holder for name, holder in self._holders.items() if name != self._locker.transaction]
+        spare = sum(len(holder.held.get(name, ())) + 1 for holder in others for name in names)
+        needed = None if select.limit is None else select.offset + select.limit
+        none_is_free = any(WHOLE in holder.held.get(name, ()) for holder in others for name in names)
+        locked: dict[tuple[str, Row], None] = {}
+        while True:
+            limit, known = None if needed is None else needed + spare, len(locked)
+            sql = select.extended(keyed.columns, ["0"] if none_is_free else keyed.without(locked), limit, 0)
+            result = run(self._connection, statement._replace(sql=sql))
+            free = list(islice((row for row in result.rows if self._is_free(keyed, row, locked)), needed))
+            complete = not has_keyword(select.ending, "LIMIT") if limit is None else len(result.rows) < limit
+            if complete or len(free) == needed or (limit is None and len(locked) == known):
+                return Result(result.columns, free[select.offset :])
+            spare *= 2
+
+    def _is_free(self, keyed: KeyedSelect, row: Row, locked: dict[tuple[str, Row], None]) -> bool:
+        """Return whether a result's row can be locked at once. If not, add the obstacle's name to ``locked``."""
+        for alias, key in keyed.keys(row):
+            table = keyed.tables[alias]
+            if self._blockers(RowLock(table.name, table.identity.key(key), LOCKED)):
+                locked[alias, key] = None
+                return False
+        return True
+
+    def _checks(self, tables: Iterable[TableKeys], rows: list[tuple[TableKeys, Row]]) -> Iterator[Pinned]:
         """Yield the queries by which a rebase sees that the locked rows are unchanged."""
-        for table in self._selected:
+        for table in tables:
             keys = iter({key: None for each, key in rows if each is table})
             while some := list(islice(keys, MAX_KEYS)):
                 order = ", ".join(table.identity.expressions)
@@ -241,20 +271,20 @@ class Locking:
         return blockers(self._holders, self._locker.transaction, request)
 
 
-def _may_skip_rows(sql: str) -> bool:
+def _may_skip_rows(sql: str, table: TableKeys | None) -> bool:
     """Return whether a write may ignore a row that collides with another."""
-    upper = sql.upper()
-    return "IGNORE" in upper or ("CONFLICT" in upper and ("NOTHING" in upper or "WHERE" in upper))
+    if traits(sql).verb == "DELETE":
+        return False
+    return (table is not None and table.ignores_collisions) or _SKIPPING.search(masked(sql)) is not None
 
 
 def _replacing(statement: Statement) -> Statement:
     """Return an INSERT or UPDATE with OR REPLACE in place of its own handling of collisions."""
     sql, parameters = statement[:2]
-    words = [(start, token.text.upper()) for start, token in outer_tokens(sql)]
-    verb = next((place for place, (_, word) in enumerate(words) if word in {"INSERT", "UPDATE"}), 0)
-    rest = words[verb + (3 if words[verb + 1][1] == "OR" else 1)][0]
-    upserts = (start for (start, word), (_, following) in pairwise(words) if (word, following) == ("ON", "CONFLICT"))
-    end = next(upserts, len(sql))
+    code = masked(sql)
+    if (verb := _VERB.search(code)) is None:
+        return statement
+    end = len(sql) if (upsert := _UPSERT.search(code)) is None else upsert.start()
     if isinstance(parameters, Sequence):
-        parameters = parameters[: len(parameters) - sql.count("?", end)]
-    return statement._replace(sql=f"{sql[: words[verb + 1][0]]} OR REPLACE {sql[rest:end]}", parameters=parameters)
+        parameters = parameters[: len(parameters) - code.count("?", end)]
+    return statement._replace(sql=f"{sql[: verb.end(1)]} OR REPLACE {sql[verb.end() : end]}", parameters=parameters)

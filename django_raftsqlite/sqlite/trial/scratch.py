@@ -26,7 +26,7 @@ from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
 from ..text import DDL, DEFINING, DML, QUERIES, target_table, traits
-from .locking import IS_FREE, Locker, Locking
+from .locking import Locker, Locking
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
@@ -69,9 +69,6 @@ class Scratch:
         self._protocol = self._definitions = 0
         self._locking: Locking | None = None
         self._keys: dict[str, TableKeys | None] = {}
-        self._connection.create_scalar_function(
-            IS_FREE, lambda *row: not self._locking or self._locking.is_free(*row)
-        )
         self.base: Base | None = None
 
     @property

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+from array import array
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -13,6 +15,7 @@ from ..entry import Pinned, Result, Row, RowLock, pack, result_digest
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.row_locks import CHANGED, KEY, LOCKED, MAX_KEYS, WHOLE
 from ..replay.rowids import watching
+from ..replay.table_digest import hash_tables, stored_values
 from ..service_tables import IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys, values_clause
 from ..text import folded, quoted
@@ -71,8 +74,7 @@ class TouchedRows:
     SQLite's session extension misses an UPDATE that changes no value. The update hook misses tables without rowids,
     and the rows that OR REPLACE deletes. So both are used.
 
-    ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables. ``digest``
-    says which rows changed, from what and to what. It is empty if the changes were too large to record.
+    ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables.
     """
 
     def __init__(self, connection: apsw.Connection, keys_of: KeysOf) -> None:
@@ -80,9 +82,11 @@ class TouchedRows:
         self._keys_of = keys_of
         self._rowids: dict[tuple[str, int], None] = {}
         self._written: set[str] = set()
+        self._digest = hashlib.blake2b(digest_size=16)
+        self._is_recorded = True
         self.rows: list[TouchedRow] = []
         self.tables: set[str] = set()
-        self.digest = b""
+        self._all_rowids: defaultdict[str, array[int]] = defaultdict(lambda: array("q"))
 
     def record(self, run: Callable[[], Result], target: str, shadow: frozenset[str]) -> Result:
         """Run a statement that writes to the table ``target``. Changes of the ``shadow`` tables are left out."""
@@ -93,6 +97,7 @@ class TouchedRows:
             return table not in shadow
 
         def changed(table: str, rowid: int) -> None:
+            self._all_rowids[table].append(rowid)
             if len(self._rowids) <= MAX_KEYS and table not in shadow:
                 self._rowids[table, rowid] = None
             if session.memory_used > MAX_MEMORY_BYTES:
@@ -112,7 +117,6 @@ class TouchedRows:
             session.close()
 
     def _collect(self, session: apsw.Session, target: str, rowcount: int) -> None:
-        digest = hashlib.blake2b(digest_size=16)
         few = max(len(self._rowids), rowcount) <= MAX_KEYS and session.changeset_size <= MAX_MEMORY_BYTES
         try:
             rows = self._read(session) if few and session.enabled else None
@@ -122,14 +126,30 @@ class TouchedRows:
         if rows is None or (table is not None and not table.has_rowid and len(rows) < rowcount):
             self.tables = set(filter(self._keys_of, self._written))
             if session.enabled:
-                session.changeset_stream(digest.update)
-                self.digest = digest.digest()
+                session.changeset_stream(self._digest.update)
+            self._is_recorded = session.enabled
             return
         self.rows = [row for row in rows if (row.table.name, row.operation) != (IN_COMMIT_ORDER, "INSERT")]
         for row in sorted(self.rows, key=lambda row: row.lock):
             stored = [row.values[place] for place in row.table.stored]
-            digest.update(pack((row.table.name, row.operation, stored, row.replaced)))
-        self.digest = digest.digest()
+            self._digest.update(pack((row.table.name, row.operation, stored, row.replaced)))
+
+    def digest(self) -> bytes:
+        """Return a hash that says which rows changed, from what and to what. Call before any further write.
+
+        If the changes were too large to record, the hash leaves out the former values, and reads the new ones row by
+        row. An equal hash then still means that the statement has left the same rows behind.
+        """
+        digest = self._digest.copy()
+        if not self._is_recorded:
+            rowids = {folded(table): each for table, each in self._all_rowids.items()}
+            for table in sorted(self.tables & rowids.keys()):
+                digest.update(pack(table) + rowids[table].tobytes())
+                sql = f"SELECT {stored_values(self._connection, table)} FROM {quoted(table)} WHERE _rowid_ = ?"
+                for row in self._connection.executemany(sql, zip(rowids[table])):
+                    digest.update(pack(row))
+            digest.update(hash_tables(self._connection, sorted(self.tables - rowids.keys())))
+        return digest.digest()
 
     def _read(self, session: apsw.Session) -> list[TouchedRow] | None:
         """Return the rows in the order in which they were written, or None if they take too much memory."""

@@ -12,7 +12,13 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.dbapi.transaction import State
-from django_raftsqlite.exceptions import IntegrityError, LeaseTimeout, TransactionConflict, Unavailable
+from django_raftsqlite.exceptions import (
+    IntegrityError,
+    LeaseTimeout,
+    NotSupportedError,
+    TransactionConflict,
+    Unavailable,
+)
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.attach import wire
@@ -423,14 +429,129 @@ def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, monkeypatch
         holder.commit()
 
 
-def test_a_transaction_whose_changes_are_too_large_to_check_keeps_its_turn(site, monkeypatch):
-    holder = site.begin()
+@pytest.mark.parametrize(
+    ("sql", "left"),
+    [
+        ("DELETE FROM keyless", []),
+        ("UPDATE keyless SET n = n + 1", [(2,), (3,)]),
+        ("UPDATE keyless SET n = CAST(x'ff' AS TEXT)", [(0,), (0,)]),
+        ("INSERT INTO keyless SELECT n + 2 FROM keyless", [(1,), (2,), (3,), (4,)]),
+    ],
+)
+def test_a_transaction_with_changes_too_large_to_record_lets_others_pass_and_waits_for_a_row(
+    site, monkeypatch, sql, left
+):
     monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
-    holder.execute(FIRST)
-    site.plain.timeout = 0.2
-    with pytest.raises(LeaseTimeout, match="write lease"):
-        site.rows(SECOND)
+    holder, large = site.begin(FIRST), site.begin(sql)
+    waiter = site.start(large.execute, FIRST)
+    assert not waiter.done()
     holder.commit()
+    waiter.result()
+    large.commit()
+    assert site.rows("SELECT n + 0 FROM keyless") == left
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "UPDATE keyless SET n = (SELECT n FROM item WHERE id = 1)",
+        "DELETE FROM keyless WHERE n = (SELECT n + 1 FROM item WHERE id = 1)",
+    ],
+)
+def test_changes_too_large_to_record_are_never_committed_with_other_rows_or_values(site, monkeypatch, sql):
+    monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
+    large = site.begin(sql)
+    site.rows(FIRST)
+    with pytest.raises(TransactionConflict):
+        large.commit()
+
+
+@pytest.mark.parametrize(
+    ("source", "other"),
+    [
+        ("offer", FIRST),
+        ("best_offer", FIRST),
+        ("line JOIN offer ON line.item = offer.id", FIRST),
+        ("(SELECT * FROM main.offer)", FIRST),
+        ("offer, json_each('[1]')", FIRST),
+        ("shared", "UPDATE keyless SET n = 7"),
+    ],
+)
+def test_a_locking_read_locks_the_tables_behind_its_views_and_no_others(site, source, other):
+    site.plain.executescript(
+        """CREATE VIEW offer AS SELECT id, n AS page FROM item; CREATE VIEW best_offer AS SELECT max(page) FROM offer;
+        CREATE VIEW shared AS SELECT a FROM pair JOIN keyless USING (n)"""
+    )
+    holder = site.begin(f"SELECT 'unrelated' FROM {source} {FOR_UPDATE}")
+    site.start(site.connect().execute, "INSERT INTO page (body) VALUES (1)").result(0)
+    waiter = site.start(site.connect().execute, other)
+    assert not waiter.done()
+    holder.commit()
+    waiter.result()
+
+
+@pytest.mark.parametrize("source", ["search", "found", "item JOIN search ON search.rowid = id", "sqlite_schema"])
+def test_a_locking_read_of_a_table_that_cannot_be_locked_is_refused(site, source):
+    site.rows("CREATE VIEW found AS SELECT * FROM search")
+    with pytest.raises(NotSupportedError, match=r"cannot lock (search|sqlite_schema)"):
+        site.begin(f"SELECT 1 FROM {source} {FOR_UPDATE}")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "DELETE FROM ignored_word WHERE id = 2 AND conflict IS NOT 'nothing'",
+        "UPDATE ignored_word SET conflict = 'INSERT OR IGNORE' WHERE id = 2 OR ignore",
+        "INSERT INTO ignored_word (id, conflict) VALUES (2, '?') ON CONFLICT DO UPDATE SET ignore = '?' WHERE true",
+        "INSERT INTO ignored_word (id) SELECT 2 FROM item JOIN ignored_word ON conflict ON CONFLICT DO NOTHING",
+        f"SELECT '{FOR_UPDATE}' FROM ignored_word",
+    ],
+)
+def test_names_and_strings_that_look_like_keywords_make_nobody_wait(site, sql):
+    site.rows("CREATE TABLE ignored_word (id INTEGER PRIMARY KEY, conflict DEFAULT 1, ignore)")
+    site.rows("INSERT INTO ignored_word (id) VALUES (1), (2)")
+    holder, other = site.begin("UPDATE ignored_word SET ignore = 0 WHERE id = 1"), site.begin()
+    site.start(other.execute, sql).result(0)
+    site.rows(FIRST)
+    other.commit()
+    holder.commit()
+
+
+def test_an_insert_that_the_table_makes_ignore_a_deleted_row_waits_for_it(site):
+    site.plain.executescript("CREATE TABLE word (text UNIQUE ON CONFLICT IGNORE); INSERT INTO word VALUES ('a')")
+    holder = site.begin("DELETE FROM word")
+    waiter = site.start(site.connect().execute, "INSERT INTO word VALUES ('a')")
+    holder.commit()
+    assert waiter.result().rowcount == 1
+
+
+@pytest.mark.parametrize(
+    ("rest", "found"),
+    [
+        ("ORDER BY item.id", [2, 3]),
+        ("ORDER BY item.id LIMIT 1", [2]),
+        ("ORDER BY item.id LIMIT 1 OFFSET 1", [3]),
+        ("ORDER BY item.id LIMIT -1 OFFSET 1", [3]),
+        ("ORDER BY item.id LIMIT 0", []),
+        ("ORDER BY item.id LIMIT 0 + 1", [2]),
+        ("LEFT JOIN line ON line.item = item.id ORDER BY item.id LIMIT 2", [2, 3]),
+    ],
+)
+def test_skip_locked_fills_its_slice_with_free_rows(site, rest, found):
+    site.rows("INSERT INTO line (item) VALUES " + ", ".join(["(1)"] * 50))
+    site.begin(FIRST)
+    rows = site.begin().execute(f"SELECT item.id FROM item {rest} {FOR_UPDATE_SKIP_LOCKED}")
+    assert [number for (number,) in rows] == found
+
+
+@pytest.mark.parametrize(("held", "found"), [(FIRST, [(2,)]), ("UPDATE keyless SET n = 0", [(1,)]), (MANY, [])])
+def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, held, found):
+    site.rows(MANY)
+    site.begin(held)
+    worker, tested, blockers = site.begin(), [], locking.blockers
+    monkeypatch.setattr(locking, "blockers", lambda *request: tested.append(request) or blockers(*request))
+    assert worker.execute(f"SELECT id FROM item ORDER BY n, id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == found
+    assert len(tested) < 10
 
 
 def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(site):
