@@ -9,6 +9,7 @@ from typing import Any
 from django.db import OperationalError, transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteDatabaseSchemaEditor
+from django.db.backends.utils import strip_quotes
 
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
@@ -20,6 +21,13 @@ SELECT app, name FROM django_migrations AS newest
 WHERE id = (SELECT max(id) FROM django_migrations)
 AND EXISTS (SELECT 1 FROM django_migrations WHERE id < newest.id AND app = newest.app AND name = newest.name)
 """
+_COPY_COUNTER = "INSERT INTO sqlite_sequence SELECT 'new__' || name, seq FROM sqlite_sequence WHERE name = ?"
+"""Gives a table's counter to the copy that Django builds, which would otherwise repeat the ids of deleted rows."""
+_MERGE_COUNTERS = """
+DELETE FROM sqlite_sequence
+WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 ORDER BY seq DESC)
+"""
+"""Keeps the highest counter of a renamed table. A restore to before the renaming leaves one under the new name."""
 
 
 class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
@@ -108,10 +116,19 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         if not InPlace(self).remove_constraint(model, constraint):
             super().remove_constraint(model, constraint)
 
-    def _remake_table(self, *args, **kwargs):
+    def _remake_table(self, model, *args, **kwargs):
         # Otherwise, what others write between the copy and the DROP TABLE would be lost.
         with self.one_transaction():
-            super()._remake_table(*args, **kwargs)  # type: ignore[misc]
+            self._change_counters(_COPY_COUNTER, model._meta.db_table)
+            super()._remake_table(model, *args, **kwargs)  # type: ignore[misc]
+
+    def alter_db_table(self, model, old_db_table, new_db_table):
+        super().alter_db_table(model, old_db_table, new_db_table)
+        self._change_counters(_MERGE_COUNTERS, new_db_table)
+
+    def _change_counters(self, sql: str, table: str) -> None:
+        if not self.collect_sql and self.look_up("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):
+            self.look_up(sql, strip_quotes(table))
 
     def run_deferred_sql(self) -> None:
         """Run the statements that would otherwise wait for the end of the migration."""
@@ -120,7 +137,7 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         self.deferred_sql = []
 
     def look_up(self, sql: str, *parameters: str) -> list[Any]:
-        """Return the rows of a query about the schema. Django neither logs nor counts it."""
+        """Return the rows of a statement on SQLite's own tables. Django neither logs nor counts it."""
         self.connection.ensure_connection()
         with self.connection.wrap_database_errors:
             return self.connection.connection.execute(sql, parameters).fetchall()

@@ -160,13 +160,14 @@ def replay(
     *,
     warn: Callable[[str], object] | None = None,
     on_damage: Callable[[str], object] | None = None,
+    observe: Callable[[apsw.Connection], object] = lambda _: None,
 ) -> Reached:
     """Write the state of a moment to ``path``.
 
     Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
     segments and backups record it. With ``warn``, another digest is only reported there. A damaged backup is
-    reported to ``on_damage``, or else as progress, and the replay starts from the backup before it.
-    Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
+    reported to ``on_damage``, or else as progress, and the replay starts from the backup before it. ``observe``
+    may read each state on the way. Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
@@ -186,7 +187,7 @@ def replay(
             following = min((each.index for each in backups if end is not None and each.index > end), default=inf)
             without = kept.without_aborts if kept.last_of(name) == kept.current else range(0)
             aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
-            reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn)
+            reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn, observe=observe)
             if reached.index < newest.index:
                 raise NoMoment(
                     f"the archive ends before the damaged {newest.file}. To accept the loss of the writes in "
@@ -333,7 +334,8 @@ def _apply(
     path: Path,
     *,
     aborts: Mapping[int, Mapping[int, Abort]],
-    warn: Callable[[str], object] | None = None,
+    warn: Callable[[str], object] | None,
+    observe: Callable[[apsw.Connection], object],
 ) -> Reached:
     """Apply the entries up to ``end``, or all."""
     try:
@@ -342,10 +344,12 @@ def _apply(
         raise NoMoment(f"{base.file} cannot be used: {error}") from error
     clock, index, check = 0, base.index, _DigestCheck(base)
     try:
+        observe(machine.file.connection)
         replays = end is None or end > base.index
         for (index_, term, payload), recorded in log.with_digests(base.index + 1) if replays else ():
             if payload:
                 machine.apply(index_, term, payload, aborts=aborts.get(index_))
+                observe(machine.file.connection)
                 check.compare(index_, machine.digest, recorded)
                 clock = decode_entry(payload).clock or clock
             index = index_

@@ -70,3 +70,5 @@ ROW_LOCKS_SINCE = 5
 
 POSTGRESQL_FUNCTIONS_SINCE = 6
 """Writes and the schema may call the SQL functions `pg1_*`, which compute PostgreSQL's answers."""
+KEPT_COUNTERS_SINCE = 6
+"""A restore may keep each table's AUTOINCREMENT counter, if that is higher than the restored one."""

@@ -14,7 +14,7 @@ import pytest
 from django_raftsqlite import dbapi
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay.restoring import prepare
+from django_raftsqlite.sqlite.replay.restoring import keep_counters, prepare
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 ROWS = 3_000
@@ -62,6 +62,27 @@ def test_all_members_have_the_content_of_the_file(trio: Cluster, prepared: Path)
     for node in trio.nodes:
         write(node, "INSERT INTO t (x) VALUES ('later')")
     trio.settle()
+
+
+@pytest.mark.parametrize(("protocol", "marked", "following"), [(6, True, 51), (6, False, 8), (5, True, 8)])
+def test_all_members_keep_the_counters_that_they_have_when_the_restore_is_applied(
+    tmp_path: Path, protocol: int, marked: bool, following: int
+) -> None:
+    create = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)"
+    with contextlib.closing(sqlite3.connect(tmp_path / "plain")) as connection:
+        connection.executescript(f"{create}; INSERT INTO t VALUES (7)")
+    prepare(tmp_path / "plain", tmp_path / "prepared", Layout(4096, "UTF-8"), ())
+    if marked:
+        keep_counters(tmp_path / "prepared", {})
+    with cluster(tmp_path, 3, durable=False, protocols=(1, protocol)) as made:
+        node = made.nodes[made.leader()]
+        eventually(lambda: node.status()["protocol"]["used"] == protocol, "the protocol is in use")
+        write(node, create)
+        write(node, "INSERT INTO t VALUES (50)")
+        node.restore(tmp_path / "prepared", timeout=20)
+        write(node, "INSERT INTO t DEFAULT VALUES")
+        made.settle()
+        assert [read(each, "SELECT id FROM t") for each in made.nodes] == [[(7,), (following,)]] * 3
 
 
 def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Cluster, prepared: Path) -> None:

@@ -20,6 +20,7 @@ from ...storage.history import group_storages
 from ..context import Context
 from . import uploads
 from .backups import Replacement, progress_for, replace_contents
+from .ids import continue_ids
 from .scope import covered, is_site_wide, names_place, tell_left_out
 from .states import ID_LENGTH, State, States
 
@@ -49,6 +50,7 @@ def restore(context: Context, target: Target | None) -> None:
             fetching = from_fetched(cluster.config, states.fetcher(moment), progress_for(cluster))
             ready, state = stack.enter_context(fetching)
             states.tell_of_later(state)
+            continue_ids(states, state, ready)
             replacements.append(Replacement(cluster, ready, state.what, partial(_record, states, state.base)))
             reached[cluster.alias] = state
         replace_contents(replacements)

@@ -6,9 +6,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
+import apsw
 from django.core.management.base import CommandError
 
 from ...backups.archived_log import End, NoMoment, upload_seconds
@@ -155,6 +157,26 @@ class States:
                 f"The archive of {self.cluster.alias} has {end.last - state.index} later log entries, which this "
                 f"state lacks: {way}."
             )
+
+    def replay_rest(self, state: State, path: Path, observe: Callable[[apsw.Connection], object]) -> datetime:
+        """Let ``observe`` read each archived state after ``state``, and return the last one's time.
+
+        ``path`` is a directory for scratch files. Raises what :meth:`fetcher` and its function do.
+        """
+        kept, newest = self._kept(), self.newest()
+        if kept is None or newest.archive is None:
+            raise NoMoment("there is no archive")
+        self._wait_for_archive(kept, NEWEST)
+        if newest == state.base and kept.log_of(newest.archive).end().last <= state.index:
+            return state.moment
+        self.cluster.inform("reading the rest of the archive, for the ids that were given out later")
+        run = partial(replay, self.cluster.config, target=NEWEST, warn=lambda _: None, observe=observe)
+        for base in dict.fromkeys([state.base, newest]):  # the second begins after a gap or a recovery
+            with suppress(NoMoment), TemporaryDirectory(dir=path) as folder:
+                reached = run(replace(kept, backups=[base]), path=Path(folder, "rest.sqlite3"))
+                if base.archive == newest.archive and reached.index >= newest.index:
+                    return reached.time or base.moment
+        raise NoMoment("the archive has a gap")
 
     def _kept(self) -> Kept | None:
         archive, owner = archive_beside(self.cluster, self.place), self.owner

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +23,7 @@ import apsw
 import msgpack
 
 from ...common import files
+from ...common.protocols import KEPT_COUNTERS_SINCE
 from .. import forking
 from ..determinism.connections import BUSY_TIMEOUT_MS, Connection
 from ..determinism.functions import Registrar, register
@@ -31,7 +32,7 @@ from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import explain_non_database, uri_of
 from ..service_tables import EXPIRING_ROWS
-from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics
+from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics, read_protocol
 from .locks import load_number
 from .parts import PART_BYTES, Parted
 
@@ -40,6 +41,9 @@ _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raft
 
 _TOKENS = f"{PREFIX}tokens"
 """The table that carries the source database's newest fencing token for locks, within a file sent for a restore."""
+
+_KEEP_COUNTERS = f"{PREFIX}keep_counters"
+"""An empty table that marks a file whose restore must lower no AUTOINCREMENT counter."""
 
 
 class UnfitFile(Exception):
@@ -195,6 +199,30 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
         raise
 
 
+def keep_counters(path: Path, counters: Mapping[str, int]) -> None:
+    """Raise the counters of a prepared file, and mark it so that each node adds those of the replaced database."""
+    with _opened(path) as connection, connection:
+        _raise_counters(connection, counters)
+        connection.execute(f"CREATE TABLE {_KEEP_COUNTERS}(unused)")
+
+
+def read_counters(connection: apsw.Connection) -> dict[str, int]:
+    """Return each table's AUTOINCREMENT counter. An exhausted one is left out, since no id could follow it."""
+    usable = "typeof(name) = 'text' AND typeof(seq) = 'integer' AND seq < 0x7fffffffffffffff"
+    query = f"SELECT name, max(seq) FROM sqlite_sequence WHERE {usable} GROUP BY name ORDER BY name"
+    rows: Any = connection.execute(query).fetchall() if connection.table_exists("main", "sqlite_sequence") else ()
+    return dict(rows)
+
+
+def _raise_counters(connection: apsw.Connection, counters: Mapping[str, int]) -> None:
+    """Raise the counters, also of absent tables: SQLite uses such a counter when a migration creates the table."""
+    present = read_counters(connection)
+    for name, last in counters.items() if connection.table_exists("main", "sqlite_sequence") else ():
+        if last > present.get(name, 0):
+            connection.execute("DELETE FROM sqlite_sequence WHERE name = ?", (name,))
+            connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (name, last))
+
+
 def _check_content(connection: Connection, source: Path) -> None:
     rows: Any = connection.execute("PRAGMA integrity_check(10)").fetchall()
     if rows != [("ok",)]:
@@ -260,6 +288,8 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
     with _opened(path) as connection:
         connection.pragma("journal_mode", "off")
         connection.pragma("synchronous", 0)
+        if connection.table_exists("main", _KEEP_COUNTERS) and read_protocol(former) >= KEPT_COUNTERS_SINCE:
+            _raise_counters(connection, read_counters(former))
         drop_internal_tables(connection)
         forget_own_statistics(connection)
         create(connection)
