@@ -88,11 +88,26 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def _answer_as_postgresql(self) -> None:
         from .postgresql import features, operations, schema  # noqa: PLC0415 - other aliases need none of it
+        from .postgresql.expressions import text  # noqa: PLC0415
 
         self.compatibility = "postgresql"
         self.features_class = features.DatabaseFeatures
         self.ops_class = operations.DatabaseOperations
         self.SchemaEditorClass = schema.DatabaseSchemaEditor
+        self.operators = {name: sql for name, sql in self.operators.items() if "regex" not in name} | text.OPERATORS
+        self.pattern_ops = text.PATTERN_OPERATORS
+
+    @contextlib.contextmanager
+    def answering_as_sqlite(self) -> Iterator[None]:
+        """Make the ORM write its SQL as without ``"compatibility"`` in this block."""
+        plain = {"operators": DatabaseWrapper.operators, "pattern_ops": DatabaseWrapper.pattern_ops}
+        replaced = {"ops": DatabaseOperations(self), "features": DatabaseFeatures(self), **plain}
+        before = {name: getattr(self, name) for name in replaced}
+        vars(self).update(replaced)
+        try:
+            yield
+        finally:
+            vars(self).update(before)
 
     @cached_property
     def wrap_database_errors(self) -> ErrorWrapper:

@@ -1,4 +1,4 @@
-"""A check that refuses writes which another member would compute differently, due to its C library or time zone."""
+"""The checks that refuse a write which another member could not compute, or would compute differently."""
 
 from __future__ import annotations
 
@@ -7,10 +7,15 @@ import weakref
 from typing import Final
 
 from ..common.clock import monotonic
+from ..common.protocols import POSTGRESQL_FUNCTIONS_SINCE, ROW_LOCKS_SINCE
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
+from ..sqlite.determinism.names import scan
+from ..sqlite.errors import POSTGRESQL_PREFIX
+from ..sqlite.tables import read_protocol
+from .reading import Readers
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The time that a process waits for the members to connect before first comparing their C library functions."""
@@ -23,6 +28,7 @@ The cache is used only if a write calls such a function indirectly, for example 
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
+_upgraded: weakref.WeakSet[Node] = weakref.WeakSet()
 
 
 def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:
@@ -47,6 +53,32 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
             f"{label} gives a different result on the node {unlike[name]} than here, so no write can use it{where}: "
             "compute the value in Python, or run all nodes on the same base image, kind of processor and time zone."
         )
+
+
+class UpgradeUnfinished(NotSupportedError):
+    """A write needs functions that the members of the previous release lack. The write was not sent."""
+
+
+def refuse_if_members_lack(node: Node, readers: Readers, sql: str, timeout: float) -> None:
+    """Raise NotSupportedError if a write calls a function `pg1_*` before the cluster's protocol version has those.
+
+    A new cluster begins at the oldest version, so there the write waits until the leader has raised the version.
+    """
+    if node in _upgraded or POSTGRESQL_PREFIX not in sql.lower():
+        return
+    used = sorted(name for name in scan(sql).names if name.startswith(POSTGRESQL_PREFIX))
+    deadline = monotonic() + timeout
+    while used and (version := read_protocol(readers.idle().connection)) < POSTGRESQL_FUNCTIONS_SINCE:
+        if version >= ROW_LOCKS_SINCE or monotonic() >= deadline:
+            waiting = "; ".join(node.status()["protocol"]["waits_for"]) or "the leader has not yet raised it"
+            raise (UpgradeUnfinished if version >= ROW_LOCKS_SINCE else NotSupportedError)(
+                f'This write calls {used[0]}, for "compatibility": "postgresql", and so needs protocol version '
+                f"{POSTGRESQL_FUNCTIONS_SINCE}. The cluster uses {version}: {waiting}. "
+                "Start all members with this release."
+            )
+        time.sleep(_POLL_SECONDS)
+    if used:
+        _upgraded.add(node)
 
 
 def _status_when_connected(node: Node, timeout: float) -> NodeStatus:

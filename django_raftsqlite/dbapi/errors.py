@@ -19,7 +19,7 @@ from ..exceptions import (
     ProgrammingError,
 )
 from ..sqlite.determinism.connections import Connection
-from ..sqlite.errors import StatementError, convert_error
+from ..sqlite.errors import POSTGRESQL_CODES, StatementError, convert_error
 from ..sqlite.file.readers import ReaderPool
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
@@ -46,11 +46,12 @@ _BY_PRIMARY_CODE: dict[int, type[Error]] = {
     apsw.SQLITE_RANGE: InterfaceError,
 }
 
+_BY_OWN_CODE = {code: error for error, code in POSTGRESQL_CODES.items()}
+
 _BY_KIND: dict[str, type[Error]] = {
     "binding": ProgrammingError,
     "unicode": OperationalError,
     "function": OperationalError,
-    "data": DataError,
     "unsupported": NotSupportedError,
 }
 
@@ -79,7 +80,8 @@ def from_statement(error: StatementError) -> Exception:
         primary = error.code & 0xFF
         if primary == apsw.SQLITE_NOMEM:
             return MemoryError(error.message)
-        return coded(_BY_PRIMARY_CODE.get(primary, DatabaseError)(error.message), error.code)
+        kind = _BY_OWN_CODE.get(error.code) or _BY_PRIMARY_CODE.get(primary, DatabaseError)
+        return coded(kind(error.message), error.code)
     if error.kind == "overflow":
         return OverflowError(error.message)
     return _BY_KIND.get(error.kind, DatabaseError)(error.message)

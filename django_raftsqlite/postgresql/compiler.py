@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cache, cached_property, lru_cache
 from importlib import import_module
 from typing import Any
 
+from django.core.exceptions import EmptyResultSet, FullResultSet
+from django.db import NotSupportedError, ProgrammingError
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col
 from django.db.models.sql import compiler as django_compiler
 
 from .. import compiler as plain_compiler
-from . import expressions  # noqa: F401 - fills the table
-from .translations import Translation, translations_of
+from ..dbapi.capabilities import UpgradeUnfinished
+from . import distinct
+from .assignment import Assigning, assigned, bound
+from .expressions import decimals, types
+from .expressions.casts import coerced
+from .expressions.sql import fill, ordinary
+from .translations import Translation, is_customized, translations_of
+
+logger = logging.getLogger("django_raftsqlite.postgresql")
 
 
 @lru_cache(maxsize=4096)
@@ -23,28 +37,236 @@ def _translations(node_class: type) -> tuple[Translation, ...]:
 class Translating(django_compiler.SQLCompiler):
     """The part that all compilers share."""
 
+    query: Any
+    connection: Any
+
+    @cached_property
+    def row_sets(self) -> list[Any]:
+        """The subqueries that stand for a set of rows, not for one value."""
+        return []
+
+    @property
+    def selects_exactly(self) -> bool:
+        """Whether the query selects computed decimals in their exact form; see :mod:`~.expressions.decimals`."""
+        return getattr(self.query, "selects_exactly", False)
+
     def compile(self, node: Any) -> Any:
-        for translation in _translations(type(node)):
-            if (found := translation(node, self)) is not None:
-                return found
+        translations = _translations(node.__class__)
+        if translations and not is_customized(node):
+            for translation in translations:
+                if (found := translation(node, self)) is not None:
+                    return found[0], list(found[1])
         return super().compile(node)
 
 
+@contextmanager
+def _selecting_exactly(*queries: Any) -> Iterator[None]:
+    # The SQL that others ask a query for, to build on it, must have numbers.
+    for query in queries:
+        query.selects_exactly = True
+    try:
+        yield
+    finally:
+        for query in queries:
+            query.selects_exactly = False
+
+
 class SQLCompiler(Translating, plain_compiler.SQLCompiler):
-    """The compiler of SELECT."""
+    """The compiler of SELECT.
 
+    - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
+    - ``column_types`` has, for a union and its parts, the common type of each column whose parts differ.
+    """
 
-class SQLInsertCompiler(Translating, django_compiler.SQLInsertCompiler):
-    """The compiler of INSERT."""
+    numbers_rows = False
+    order_of_groups = ""
+    column_types: dict[int, types.Type] = {}
 
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        if not (self.query.annotations or self.query.combinator):
+            return super().execute_sql(*args, **kwargs)
+        with _selecting_exactly(self.query):
+            return super().execute_sql(*args, **kwargs)
 
-class SQLUpdateCompiler(Translating, django_compiler.SQLUpdateCompiler):
-    """The compiler of UPDATE."""
+    def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
+        if self.query.distinct_fields and not (self.numbers_rows or self.query.combinator):
+            return distinct.first_of_each_group(self, with_limits=with_limits)
+        with self.connection.wrap_database_errors:
+            sql, params = super().as_sql(with_limits, with_col_aliases)
+            return sql, bound(params)
 
+    def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
+        extra_select, order_by, group_by = super().pre_sql_setup(with_col_aliases)
+        if not self.numbers_rows:
+            return extra_select, order_by, group_by
+        if group_by:
+            raise NotImplementedError("annotate() + distinct(fields) is not implemented.")
+        columns, self.order_of_groups = distinct.numbering_columns(self, order_by)
+        self.select = [*self.select, *columns]
+        self.query.distinct, self.query.distinct_fields = False, ()
+        return [], [], []
 
-class SQLDeleteCompiler(Translating, django_compiler.SQLDeleteCompiler):
-    """The compiler of DELETE."""
+    def get_select(self, with_col_aliases: bool = False) -> Any:
+        select, *others = super().get_select(with_col_aliases)
+        if self.selects_exactly or self.column_types:
+            for place, (node, _, alias) in enumerate(select):
+                with suppress(EmptyResultSet, FullResultSet):
+                    if sql := self._column(node, self.column_types.get(place)):
+                        select[place] = (node, sql, alias)
+        return select, *others
+
+    def _column(self, node: Any, common: types.Type | None) -> Any:
+        """Return the SQL of a selected column, or None if Django's is right."""
+        if common is not None and common.kind == "numeric":
+            return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
+        if common is not None:
+            return ordinary(coerced(node, common), self)
+        if type(node) is Col or not (self.selects_exactly and decimals.is_computed(node)):
+            return None
+        if self.query.distinct and types.type_of(node).places is None:
+            return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
+        return (decimals.exact if self.query.distinct or self.query.subquery else decimals.for_result)(node, self)
+
+    def get_group_by(self, select: Any, order_by: Any) -> Any:
+        if self.selects_exactly and self.query.group_by is not None:
+            # Without an alias, Django groups by the number form, not by the position of the exact form.
+            select = [(node, sql, None if decimals.is_computed(node) else alias) for node, sql, alias in select]
+        return super().get_group_by(select, order_by)
+
+    def get_combinator_sql(self, combinator: str, all: bool) -> Any:
+        self._parts: list[Any] = []
+        was_subquery, self.query.subquery = self.query.subquery, True  # then Django puts no parentheses around a part
+        try:
+            found = super().get_combinator_sql(combinator, all)
+            if not self.column_types and (differing := self._differing_columns()):
+                self.column_types = differing
+                found = super().get_combinator_sql(combinator, all)
+        finally:
+            self.query.subquery = was_subquery
+        return found
+
+    def _get_combinator_part_sql(self, compiler: Any) -> Any:
+        compiler.column_types = self.column_types
+        sql, params = super()._get_combinator_part_sql(compiler)  # type: ignore[misc]
+        self._parts += getattr(compiler, "_parts", [compiler.select])
+        # Only in a subquery may a part have an order and a limit.
+        return sql if sql.startswith("SELECT") else f"SELECT * FROM {sql}", params
+
+    def _differing_columns(self) -> dict[int, types.Type]:
+        found = {}
+        for place, column in enumerate(zip(*self._parts, strict=False)):
+            nodes = [node for node, _, _ in column]
+            each_type = {types.type_of(node) for node in nodes}
+            common = types.common_type(each_type)
+            if common.kind == "numeric":
+                if self.selects_exactly and (len(each_type) > 1 or any(map(decimals.is_computed, nodes))):
+                    found[place] = common
+            elif len(each_type) > 1 and common.kind in {"float", *types.MOMENTS}:
+                found[place] = common
+        return found
+
+    def get_converters(self, expressions: Any) -> Any:
+        converters = super().get_converters(expressions)
+        for place, common in self.column_types.items():
+            if place < len(expressions):
+                node = expressions[place]
+                converters[place] = (
+                    self.connection.ops.converters_of(common) + node.get_db_converters(self.connection),
+                    node,
+                )
+        return converters
 
 
 class SQLAggregateCompiler(Translating, django_compiler.SQLAggregateCompiler):
     """The compiler of an aggregate over a subquery."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        inner = self.query.inner_query
+        with (
+            self.connection.wrap_database_errors,
+            _selecting_exactly(*([] if inner.combinator else [self.query, inner])),
+        ):
+            sql, params = super().as_sql()
+            return sql, bound(params)
+
+    def compile(self, node: Any) -> Any:
+        if any(node is each for each in self.query.annotation_select.values()) and decimals.is_computed(node):
+            return decimals.exact(node, self)
+        return super().compile(node)
+
+
+@cache
+def _warn_of_upgrade(alias: str) -> None:
+    logger.warning(
+        'Some writes of %r are computed as without "compatibility": "postgresql" until all members are upgraded.',
+        alias,
+    )
+
+
+class _Writing(Translating):
+    """The part that the compilers of writes share."""
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        return self._executed("execute_sql", *args, **kwargs)
+
+    def _executed(self, method: str, *args: Any, **kwargs: Any) -> Any:
+        """Run a write. While the cluster is being upgraded, one that needs our functions runs as it did before."""
+        try:
+            return getattr(super(), method)(*args, **kwargs)
+        except NotSupportedError as error:
+            if not isinstance(error.__cause__, UpgradeUnfinished):
+                raise
+        _warn_of_upgrade(self.connection.alias)
+        with self.connection.answering_as_sqlite():
+            return getattr(self.query.get_compiler(self.using, self.connection), method)(*args, **kwargs)
+
+
+class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
+    """The compiler of INSERT."""
+
+    @cached_property
+    def _unique_values(self) -> dict[Any, list[Any]]:
+        return {field: [] for field in self.query.unique_fields if self.query.on_conflict == OnConflict.UPDATE}
+
+    def prepare_value(self, field: Any, value: Any) -> Any:
+        prepared = assigned(field, super().prepare_value(field, value), self.connection)
+        if self.query.on_conflict and field in self._unique_values:
+            self._unique_values[field].append(prepared)
+        return prepared
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        self.__dict__.pop("_unique_values", None)
+        with self.connection.wrap_database_errors:
+            statements = [(sql, bound(params)) for sql, params in super().as_sql()]
+        if self.query.on_conflict:
+            rows = zip(*self._unique_values.values(), strict=False)
+            keys = [row for row in rows if all(isinstance(each, str | int | float | bytes) for each in row)]
+            if len(set(keys)) < len(keys):
+                raise ProgrammingError("ON CONFLICT DO UPDATE command cannot affect row a second time")
+        return statements
+
+
+class SQLUpdateCompiler(_Writing, django_compiler.SQLUpdateCompiler):
+    """The compiler of UPDATE."""
+
+    def execute_returning_sql(self, returning_fields: Any) -> Any:
+        return self._executed("execute_returning_sql", returning_fields)
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        values = self.query.values
+        self.query.values = [(Assigning(field), model, value) for field, model, value in values]
+        try:
+            with self.connection.wrap_database_errors:
+                sql, params = super().as_sql()
+                return sql, bound(params)
+        finally:
+            self.query.values = values
+
+
+class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):
+    """The compiler of DELETE."""
+
+    def as_sql(self) -> Any:  # type: ignore[override]
+        with self.connection.wrap_database_errors:
+            sql, params = super().as_sql()
+            return sql, bound(params)

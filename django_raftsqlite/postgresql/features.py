@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from django.db import DataError
+
 from ..features import DatabaseFeatures as PlainFeatures
 
 
@@ -10,3 +12,12 @@ class DatabaseFeatures(PlainFeatures):
 
     supports_covering_indexes = True
     supports_nulls_distinct_unique_constraints = True
+
+    # Does NULL sort as the greatest value?
+    nulls_order_largest = True
+    order_by_nulls_first = False
+
+    can_distinct_on_fields = True
+    has_case_insensitive_like = False
+    prohibits_null_characters_in_text_exception = (DataError, "A text cannot contain NUL (0x00) characters")  # type: ignore[assignment]
+    supports_slicing_ordering_in_compound = True

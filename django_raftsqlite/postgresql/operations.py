@@ -2,8 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from django.db import DataError
+from django.db.backends.base.operations import BaseDatabaseOperations
+from django.db.models.constants import OnConflict
+from django.db.models.expressions import Col
+from django.db.models.functions.datetime import TruncBase
+
+from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
+from .expressions import types
+from .expressions.casts import as_text
+from .expressions.sql import Rewritten, fill, ordinary
+from .functions.decimals import from_sqlite
+
+
+def _decimal(places: int | None, value: Any, _expression: Any, _connection: Any) -> Any:
+    try:
+        found = None if value is None else from_sqlite(value, places)
+    except exceptions.DataError as error:
+        raise DataError(*error.args) from None
+    return found if found or found is None else found.copy_abs()
+
+
+def _timestamp(value: Any, _expression: Any, _connection: Any) -> Any:
+    return datetime.fromisoformat(value) if isinstance(value, str) else value
+
+
+def _as_stored_uuid(node: Any, compiler: Any) -> Any:
+    return fill("lower(replace({0}, '-', ''))", ordinary(node, compiler))
 
 
 class DatabaseOperations(PlainOperations):
@@ -11,7 +43,55 @@ class DatabaseOperations(PlainOperations):
 
     compiler_module = "django_raftsqlite.postgresql.compiler"
 
+    def integer_field_range(self, internal_type):
+        if internal_type.endswith("AutoField"):  # SQLite counts to 64 bits, and each id that it gives must be found
+            return super().integer_field_range(internal_type)
+        return BaseDatabaseOperations.integer_field_range(self, internal_type)
+
+    def insert_statement(self, on_conflict=None):  # noqa: ARG002 - Django's signature
+        return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK
+
     def on_conflict_suffix_sql(self, fields, on_conflict, update_fields, unique_fields):
+        if on_conflict == OnConflict.IGNORE:
+            return "ON CONFLICT DO NOTHING"
         columns = list(unique_fields)
         sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
         return with_conflict_target(sql, fields, columns, self.quote_name)
+
+    def lookup_cast(self, lookup_type, internal_type=None):  # noqa: ARG002 - Django's signature
+        return "pg1_upper(%s)" if lookup_type in {"iexact", "icontains", "istartswith", "iendswith"} else "%s"
+
+    def prep_for_iexact_query(self, x):
+        return x
+
+    def regex_lookup(self, lookup_type):
+        return f"pg1_regex(%s, %s, {lookup_type == 'iregex':d})"
+
+    def prepare_join_on_clause(self, lhs_table, lhs_field, rhs_table, rhs_field):
+        """Join a UUID with its text, as in a generic relation. The joined table's column keeps its index."""
+        lhs, rhs = super().prepare_join_on_clause(lhs_table, lhs_field, rhs_table, rhs_field)
+        kinds = types.type_of_field(lhs_field).kind, types.type_of_field(rhs_field).kind
+        write = _as_stored_uuid if kinds == ("text", "uuid") else as_text if kinds == ("uuid", "text") else None
+        return lhs if write is None else Rewritten(lhs, write), rhs
+
+    def get_db_converters(self, expression):
+        """Return the converters for the type that PostgreSQL would send, whatever type the expression declares."""
+        if type(expression) is Col or isinstance(expression, TruncBase):
+            return super().get_db_converters(expression)
+        found = types.type_of(expression)
+        if found.kind in {*types.NUMBERS, *types.MOMENTS} and not getattr(expression, "conditional", False):
+            return self.converters_of(found)
+        return super().get_db_converters(expression)
+
+    def converters_of(self, found: types.Type) -> list[Callable[..., Any]]:
+        """Return the converters for a type of numbers or of moments."""
+        converter: Any = {
+            "numeric": partial(_decimal, found.places),
+            "date": self.convert_datefield_value,
+            "timestamp": _timestamp,
+            "datetime": self.convert_datetimefield_value,
+        }.get(found.kind)
+        return [converter] if converter else []
+
+    def get_decimalfield_converter(self, expression):
+        return partial(_decimal, types.type_of_field(expression.output_field).places)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""
@@ -25,14 +25,27 @@ def translates(*classes: type) -> Callable[[Translation], Translation]:
     return enter
 
 
-def translations_of(node_class: type) -> tuple[Translation, ...]:
-    """Return the translations to try for a class, the most specific first.
+_OWN_SQL: Final = frozenset(
+    ("as_sql", "as_sqlite", "function", "template", "arg_joiner", "process_lhs", "process_rhs", "get_rhs_op")
+)
 
-    The search ends at a class of the project or of a library that writes its own SQL.
-    """
-    found: list[Translation] = []
+
+def stock_bases(node_class: type) -> tuple[type, ...]:
+    """Return a class and its bases, up to the first class of a project or a library that writes its own SQL."""
+    found = []
     for base in node_class.__mro__:
-        found += _table.get(base, ())
-        if not base.__module__.startswith("django.") and not {"as_sql", "as_sqlite"}.isdisjoint(vars(base)):
+        found.append(base)
+        if not base.__module__.startswith("django.") and not _OWN_SQL.isdisjoint(vars(base)):
             break
     return tuple(found)
+
+
+def is_customized(node: Any) -> bool:
+    """Return whether a node was given its own SQL, as in ``Sum("price", function="TOTAL")``."""
+    extra = getattr(node, "extra", None)
+    return bool(extra) and hasattr(node, "source_expressions") and not _OWN_SQL.isdisjoint(extra or ())
+
+
+def translations_of(node_class: type) -> tuple[Translation, ...]:
+    """Return the translations to try for a class, the most specific first."""
+    return tuple(dict.fromkeys(each for base in stock_bases(node_class) for each in _table.get(base, ())))

@@ -6,7 +6,7 @@ import re
 
 import apsw
 
-from ..exceptions import DataError, NotSupportedError
+from ..exceptions import DataError, Error, NotSupportedError, ProgrammingError
 from .free_space import described
 
 
@@ -15,7 +15,7 @@ class StatementError(Exception):
 
     ``code`` is SQLite's extended result code, or 0 if the error is not SQLite's, as when a parameter cannot be bound.
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
-    ``"unicode"``, ``"overflow"``, ``"function"``, ``"data"`` and ``"unsupported"``.
+    ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
     """
 
     def __init__(self, code: int, message: str, kind: str = "sqlite") -> None:
@@ -112,8 +112,13 @@ def convert_error(exc: BaseException) -> StatementError:
 def _converted(exc: Exception) -> StatementError:
     # Check for a user function first, because a function may raise the same exceptions as APSW's parameter binding.
     function = user_function(exc)
-    if function is not None and function.startswith(POSTGRESQL_PREFIX) and type(exc) in _REPORTED:
-        return StatementError(0, str(exc), _REPORTED[type(exc)])
+    if (
+        function is not None
+        and function.startswith(POSTGRESQL_PREFIX)
+        and isinstance(exc, Error)
+        and type(exc) in POSTGRESQL_CODES
+    ):
+        return StatementError(POSTGRESQL_CODES[type(exc)], str(exc), "function")
     if function is not None:
         message = f"user-defined function {function} raised {_described(exc)}"
         return StatementError(apsw.SQLITE_ERROR, message, "function")
@@ -130,8 +135,11 @@ def _converted(exc: Exception) -> StatementError:
 
 POSTGRESQL_PREFIX = "pg1_"
 """The beginning of the names of the SQL functions that compute PostgreSQL's answers."""
-_REPORTED: dict[type[Exception], str] = {DataError: "data", NotSupportedError: "unsupported"}
-"""The exceptions of those functions that reach the application as they are, each with its kind."""
+POSTGRESQL_CODES: dict[type[Error], int] = {
+    error: apsw.SQLITE_ERROR | number << 8
+    for number, error in enumerate((DataError, NotSupportedError, ProgrammingError), start=200)
+}
+"""The exceptions of those functions that reach the application, each with an extended code that SQLite lacks."""
 
 _OF_TEMPORARY_FILES = frozenset({apsw.SQLITE_FULL, apsw.SQLITE_IOERR_GETTEMPPATH})
 """The error codes of a statement that finds no disk space, or no folder, for temporary files."""

@@ -71,7 +71,9 @@ def listed_kind(difference: Difference) -> str | None:
 @listed("Queries that PostgreSQL rejects")
 def _invalid_on_postgresql(difference: Difference) -> bool:
     """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""
-    return isinstance(difference.expected.error, ProgrammingError | NotSupportedError)
+    error = difference.expected.error
+    without_digits = isinstance(error, DataError) and 'for type integer: "none"' in str(error)  # numeric(None, None)
+    return without_digits or isinstance(error, ProgrammingError | NotSupportedError)
 
 
 @listed("The last digits of a float")

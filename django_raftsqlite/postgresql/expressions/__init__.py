@@ -1,1 +1,12 @@
-"""The translations of the expressions and lookups of ``django.db.models``."""
+"""The translations of the expressions and lookups of ``django.db.models``. Importing this package enters them.
+
+- ``types`` finds the type that PostgreSQL gives an expression, and ``sql`` composes SQL.
+- ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
+- ``casts`` converts between types, also where the branches of an expression differ.
+- ``text`` and ``times`` hold the lookups and functions on those types.
+- ``comparisons`` compares and sorts, and checks that a subquery gives one value.
+"""
+
+from . import casts, comparisons, decimals, numbers, text, times
+
+__all__ = ["casts", "comparisons", "decimals", "numbers", "text", "times"]

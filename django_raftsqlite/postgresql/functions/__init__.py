@@ -13,10 +13,12 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
+from . import casts, decimals, numbers, regex, text, times
+
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
-_MODULES: Final[tuple[ModuleType, ...]] = ()
+_MODULES: Final[tuple[ModuleType, ...]] = (casts, decimals, numbers, regex, text, times)
 
 
 def register(registry: FunctionRegistry) -> None:

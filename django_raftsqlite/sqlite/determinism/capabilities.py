@@ -266,6 +266,10 @@ _DATE: Final = "date"
 _FUNCTIONS: Final = {
     **{name: name for name, _ in _hard()},
     **_SAME,
+    **{
+        f"pg1_{name}": _SAME.get(name, name)
+        for name in ("acos", "asin", "cos", "cot", "exp", "ln", "power", "sin", "tan")
+    },
     **dict.fromkeys(["date", "datetime", "julianday", "strftime", "time", "unixepoch"], _DATE),
 }
 _WRITTEN: Final = [f"{name}{space}(" for name in _FUNCTIONS for space in ("", " ")]

@@ -39,13 +39,15 @@ class FunctionRegistry:
     name, number of arguments) of each function, or (name, -2) for a collation. Every node must have the same set.
 
     ``extensions`` lists the loaded extensions. ``impure``, ``direct_only`` and ``unwritable`` are the unions of the
-    attributes of those names in each :class:`~.extensions.Extension`.
+    attributes of those names in each :class:`~.extensions.Extension`. ``search_seconds`` is the time limit for one
+    search with a regular expression.
 
     A registry changes only while the connection is being opened, and only on the opening thread.
     """
 
-    def __init__(self, connection: apsw.Connection) -> None:
+    def __init__(self, connection: apsw.Connection, *, applies: bool = False) -> None:
         self._connection = connection
+        self.search_seconds = APPLY_TIMEOUT_SECONDS if applies else TIMEOUT_SECONDS
         self._names: dict[tuple[str, int], Callable[..., Any] | None] = {}
         self.extensions: list[Extension] = []
         self.impure: Names = frozenset()
@@ -275,7 +277,7 @@ def register(
     functions read the process's random pool, which no log entry could carry. ``applies`` is true for the connection
     that applies log entries.
     """
-    registry = FunctionRegistry(connection)
+    registry = FunctionRegistry(connection, applies=applies)
     for registrar in registrars:
         registrar(registry)
     counters = StatementCounters(connection)
@@ -296,7 +298,7 @@ def register(
             scalar(name, _uuid_function(version, dashes="-" in str(original())), 0)
     search = registry.registered("regexp", 2)
     if search is not None and _is_djangos(search):
-        regexp: Callable[..., Any] = limited(search, APPLY_TIMEOUT_SECONDS if applies else TIMEOUT_SECONDS)
+        regexp: Callable[..., Any] = limited(search, registry.search_seconds)
         connection.create_scalar_function("regexp", regexp, 2, deterministic=True)
     for name, narg, bounded in _BOUNDED:
         original = registry.registered(name, narg)

@@ -67,6 +67,13 @@ def limited(search: Search, limit: float) -> Search:
     return regexp
 
 
+def quick_length(pattern: str) -> float:
+    """Return the length of text up to which a search with this pattern is quick enough to need no limit."""
+    price = _price(pattern)
+    spare = _FAST_STEPS / max(price.steps * price.ways, 1.0)
+    return float(spare ** (1 / price.loops) - 1) if price.loops else inf if spare >= 1 else -1.0
+
+
 # The cost of a pattern ---------------------------------------------------------------------------------------
 
 

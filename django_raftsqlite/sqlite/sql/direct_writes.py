@@ -26,7 +26,7 @@ from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
 # Each SQLite function here makes one pass over the input and returns a value of about the same size. The last lines
-# list Django's functions.
+# list Django's functions, and those that compute PostgreSQL's answers.
 _NAMES: Final = """
     -> ->> abs acos acosh asin asinh atan atan2 atanh ceil ceiling changes char coalesce concat concat_ws cos cosh
     current_date current_time current_timestamp date datetime degrees exp floor glob hex if ifnull iif instr json
@@ -40,6 +40,10 @@ _NAMES: Final = """
     django_date_extract django_date_trunc django_datetime_cast_date django_datetime_cast_time
     django_datetime_extract django_datetime_trunc django_format_dtdelta django_time_diff django_time_extract
     django_time_trunc django_timestamp_diff
+
+    pg1_between pg1_decimal pg1_decimal_abs pg1_decimal_add pg1_decimal_divide pg1_decimal_extreme pg1_decimal_fit
+    pg1_decimal_multiply pg1_decimal_round pg1_decimal_store pg1_decimal_subtract pg1_extreme pg1_float pg1_integer
+    pg1_lower pg1_number pg1_parse pg1_scale pg1_shift pg1_text pg1_upper pg1_varchar
 """
 _ALLOWED_NAMES: Final = frozenset([*_NAMES.split(), "binary", "nocase", "rtrim"])
 _KEYWORDS: Final = "AND AS BETWEEN CASE CAST CHECK ELSE IN IS KEY NOT ON OR THEN UNIQUE WHEN"

@@ -1,0 +1,116 @@
+"""The checks and conversions that PostgreSQL applies to a value on its way into a column or a statement.
+
+A plain value is checked here, in Python. Only an expression is checked in SQL. The schema has no part in this, so
+switching the setting on rebuilds no table for it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from decimal import Decimal
+from typing import Any
+
+from django.db import DataError, models
+
+from .. import exceptions
+from .expressions import casts, decimals, types
+from .expressions.sql import Rewritten, fill, ordinary
+from .functions import casts as cast_functions
+from .functions import decimals as decimal_functions
+from .functions.numbers import in_range
+from .translations import Sql
+
+
+def _length(field: Any, connection: Any) -> int | None:
+    """Return the length of a `varchar` column. A field's class may declare a length, and yet use another type."""
+    length: int | None = field.max_length
+    return length if length is not None and field.db_type(connection) == f"varchar({length})" else None
+
+
+def _target(field: Any) -> types.Type:
+    """Return a column's type. SQLite's automatic ids always have 64 bits."""
+    return types.BIGINT if isinstance(field, models.AutoField) else types.type_of_field(field)
+
+
+def assigned(field: Any, value: Any, connection: Any) -> Any:
+    """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
+    if value is None:
+        return None
+    if hasattr(value, "as_sql"):
+        return assigned_expression(field, value)
+    column = types.column_field(field)
+    try:
+        if isinstance(value, str):
+            too_long = column.max_length is not None and len(value) > column.max_length
+            return (
+                cast_functions.limited(value, length)
+                if too_long and (length := _length(column, connection))
+                else value
+            )
+        if isinstance(value, int) and (bits := _target(column).bits):
+            return in_range(value, bits)
+        if isinstance(value, Decimal) and _target(column).kind == "numeric":
+            return decimal_functions.stored(
+                decimal_functions.checked(value), column.max_digits, column.decimal_places
+            )
+    except exceptions.DataError as error:
+        raise DataError(f"{error} (in {field})") from None
+    return value
+
+
+def assigned_expression(field: Any, expression: Any) -> Any:
+    """Return a resolved expression, converted to the type of a field's column and checked against its limits."""
+    column = types.column_field(field)
+    target = _target(column)
+    if target.kind in {"json", "other"} or types.type_of(expression).kind == "json":
+        return expression
+
+    def write(node: Any, compiler: Any) -> Sql:
+        if target.kind == "numeric":
+            size = ("NULL" if each is None else each for each in (column.max_digits, column.decimal_places))
+            return fill("pg1_decimal_store({{0}}, {}, {})".format(*size), decimals.to_decimal(node, compiler))
+        if types.type_of(node) == types.UNKNOWN and target.kind in {"duration", "binary"}:
+            return ordinary(node, compiler)
+        sql = casts.convert(node, compiler, target)
+        length = _length(column, compiler.connection) if target.kind == "text" else None
+        return sql if length is None else fill(f"pg1_varchar({{0}}, {length:d})", sql)
+
+    return Rewritten(expression, write, column)
+
+
+class Assigning:
+    """A stand-in for a field in an UPDATE, through which each new value passes :func:`assigned`."""
+
+    def __init__(self, field: Any) -> None:
+        self._field = field
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._field, name)
+
+    def __str__(self) -> str:
+        return str(self._field)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:  # Django's messages name it
+        return type(self._field)
+
+    def get_db_prep_save(self, value: Any, connection: Any) -> Any:
+        """Prepare a value as the field does, and check the result."""
+        return assigned(self._field, self._field.get_db_prep_save(value, connection=connection), connection)
+
+
+def bound(params: Iterable[Any]) -> tuple[Any, ...]:
+    """Return a statement's parameters. A decimal becomes a number, since SQLite would not compare its text as one."""
+    return tuple(each if type(each) is int else _bound(each) for each in params)
+
+
+def _bound(value: Any) -> Any:
+    if isinstance(value, str):
+        if "\0" in value:
+            raise DataError("A text cannot contain NUL (0x00) characters, as on PostgreSQL.")
+    elif isinstance(value, Decimal):
+        return decimal_functions.to_sqlite(decimal_functions.checked(value))
+    elif isinstance(value, float) and math.isnan(value):
+        raise DataError("The float NaN is not supported, because SQLite would take it for NULL.")
+    return value

@@ -1,0 +1,185 @@
+"""Conversions between types: those that ``Cast`` asks for, and those that PostgreSQL makes by itself."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from django.db import models
+from django.db.models import functions
+from django.db.models.expressions import CombinedExpression, TemporalSubtraction
+
+from ..functions.numbers import INTEGER_NAMES
+from ..translations import Sql, translates
+from . import decimals, types
+from .sql import Rewritten, argument, by_django, call, fill, is_repeatable, ordinary, refusal
+from .types import MOMENTS, Type, type_of
+
+
+def is_difference(node: Any) -> bool:
+    """Return whether a duration is the difference of two times. Raise NotSupportedError if it is computed otherwise.
+
+    PostgreSQL keeps the days of a duration apart from its hours, and a sum may have 30 hours. SQLite has one number.
+    """
+    while unwrap := types.rule_for(types.WRAPPED, node):
+        node = unwrap(node)
+    if isinstance(node, CombinedExpression) and (
+        isinstance(node, TemporalSubtraction) or type_of(node.rhs).kind in MOMENTS
+    ):
+        return True
+    if isinstance(node, models.expressions.Col | models.Value):
+        return False
+    if isinstance(node, (models.sql.Query, *types.CHOOSING)):
+        parts = types.selected(node) if isinstance(node, models.sql.Query) else types.branches(node)
+        if len(kinds := {is_difference(each) for each in parts if type_of(each) != types.UNKNOWN}) < 2:
+            return True in kinds
+    raise refusal("a part or the text of a computed duration", 'Use Extract(..., "epoch"), or split it in Python.')
+
+
+def as_text(node: Any, compiler: Any) -> Sql:
+    """Return a node as the text that PostgreSQL's cast gives."""
+    kind = type_of(node).kind
+    if kind in {"integer", "numeric"}:
+        return decimals.exact_text(node, compiler)
+    if kind == "json":
+        return ordinary(functions.Cast(node, models.TextField()), compiler)
+    sql = ordinary(node, compiler)
+    if kind == "boolean":
+        return fill("CASE {0} WHEN 1 THEN 'true' WHEN 0 THEN 'false' END", sql)
+    if kind == "duration":
+        return fill(f"pg1_duration_text({{0}}, {is_difference(node):d})", sql)
+    if kind == "datetime":
+        return fill("pg1_text('datetime', {0}, {1})", sql, ("%s", [compiler.connection.timezone_name]))
+    if kind in {"float", "timestamp", "time", "uuid", "inet", "binary"}:
+        return fill(f"pg1_text('{kind}', {{0}})", sql)
+    return sql
+
+
+def as_float(node: Any, compiler: Any) -> Sql:
+    """Return a number as a float."""
+    if types.number_of(node) is None and decimals.is_computed(node):
+        return call("pg1_float", decimals.exact(node, compiler))
+    if (constant := types.number_of(node)) is not None:
+        return "%s", [float(constant)]
+    return _parsed(node, compiler, types.FLOAT) or fill("CAST({0} AS REAL)", ordinary(node, compiler))
+
+
+def _as_integer(node: Any, compiler: Any, target: Type) -> Sql:
+    found, sql = type_of(node), decimals.exact(node, compiler)
+    if found.kind == "boolean" or (found.kind == "integer" and found.bits <= target.bits):
+        return sql
+    slow = f"pg1_integer({{0}}, {target.bits})"
+    if found.kind == "integer" and is_repeatable([node], sql):
+        return fill(f"CASE WHEN {{0}} NOT {within(target.bits)} THEN {slow} ELSE {{0}} END", sql)
+    return fill(slow, sql)
+
+
+def within(bits: int) -> str:
+    """Return the SQL that tests a range. For 64 bits, the range excludes the floats to which SQLite overflows."""
+    return f"BETWEEN {-(1 << bits - 1) + (bits == 64)} AND {(1 << bits - 1) - 1}"
+
+
+def _parsed(node: Any, compiler: Any, target: Type) -> Sql | None:
+    """Return the conversion of a text to another type, or None if the node is no text."""
+    if type_of(node).kind not in {"text", "unknown"}:
+        return None
+    sql = ordinary(node, compiler)
+    if sql[0] == "NULL":
+        return sql
+    if target.kind in {"duration", "binary"}:
+        raise refusal(f"a cast from text to {target.kind}", "Convert the value in Python.")
+    if target.kind == "datetime":
+        return fill("pg1_parse('datetime', {0}, {1})", sql, ("%s", [compiler.connection.timezone_name]))
+    parsed = fill(f"pg1_parse('{INTEGER_NAMES.get(target.bits, target.kind)}', {{0}})", sql)
+    return call("pg1_number", parsed) if target.kind == "numeric" else parsed
+
+
+_TEMPLATES = {
+    ("date", "datetime"): "({0} || ' 00:00:00')",
+    ("date", "timestamp"): "({0} || ' 00:00:00')",
+    ("datetime", "date"): "substr({0}, 1, 10)",
+    ("timestamp", "date"): "substr({0}, 1, 10)",
+    ("datetime", "time"): "substr({0}, 12)",
+    ("timestamp", "time"): "substr({0}, 12)",
+    ("timestamp", "datetime"): "{0}",
+    ("integer", "boolean"): "({0} <> 0)",
+    ("integer", "numeric"): "{0}",
+    ("time", "duration"): "pg1_between('2000-01-01 ' || {0}, '2000-01-01')",
+    ("duration", "time"): "pg1_shift_time('00:00:00', {0})",
+}
+
+
+def convert(node: Any, compiler: Any, target: Type) -> Sql:
+    """Return a node as a value of another type. Raise NotSupportedError if PostgreSQL has no such cast."""
+    kind = type_of(node).kind
+    if target.kind == "text":
+        return as_text(node, compiler)
+    if (parsed := _parsed(node, compiler, target)) is not None:
+        return parsed
+    if target.kind == "integer" and kind in {*types.NUMBERS, "boolean", "other"}:
+        return _as_integer(node, compiler, target)
+    if target.kind == "float" and kind in {"integer", "numeric", "other"}:
+        return as_float(node, compiler)
+    template = "{0}" if kind in {target.kind, "other"} else _TEMPLATES.get((kind, target.kind))
+    if template is None:
+        raise refusal(f"a cast from {kind} to {target.kind}", "PostgreSQL has no such cast either.")
+    return fill(template, ordinary(node, compiler))
+
+
+def coerced(node: Any, target: Type) -> Any:
+    """Return a node that may be combined with values of the type ``target``: the node itself, or its conversion."""
+    kind = type_of(node).kind
+    if kind == "unknown":
+        needed = getattr(node, "value", None) is not None and target.kind not in {"unknown", "text", "json", "other"}
+    else:
+        needed = kind != target.kind and (target.kind == "float" or (kind == "date" and target.kind in MOMENTS))
+    return Rewritten(node, partial(convert, target=target)) if needed else node
+
+
+@translates(functions.Cast)
+def _cast(node: Any, compiler: Any) -> Sql | None:
+    (source,), target = node.source_expressions, type_of(node)
+    kind = type_of(source).kind
+    if target.kind in {"numeric", "json", "other"} or kind == "json":
+        return None
+    if kind == "other" and target.kind not in types.NUMBERS:
+        return by_django(node, compiler)
+    sql = argument(source, compiler, partial(convert, target=target))
+    if target.kind != "text":
+        # ORDER BY would take a bare integer for the position of a column.
+        return fill("CAST({0} AS INTEGER)", sql) if isinstance(source, models.Value) and target.bits else sql
+    field = types.column_field(node.output_field)
+    length = None if isinstance(field, models.TextField) else field.max_length
+    return fill("CAST({0} AS TEXT)" if length is None else f"substr({{0}}, 1, {length:d})", sql)
+
+
+@translates(*types.CHOOSING)
+def _choice(node: Any, compiler: Any) -> Sql:
+    """Convert all branches to their common type."""
+    target = types.common_type(map(type_of, types.branches(node)))
+    copy = types.with_branches(node, partial(coerced, target=target))
+    if isinstance(node, functions.Greatest | functions.Least):
+        return _extreme(copy, compiler, target)
+    if target.kind == "inet" and isinstance(node, models.Max | models.Min):
+        copy = types.with_branches(node, lambda each: Rewritten(each, address_key))
+        return fill("pg1_text('inet key', {0})", by_django(copy, compiler))
+    return by_django(copy, compiler)
+
+
+def address_key(node: Any, compiler: Any) -> Sql:
+    """Return a value that sorts as an IP address does on PostgreSQL."""
+    return fill("pg1_parse('inet key', {0})", ordinary(node, compiler))
+
+
+def _extreme(node: Any, compiler: Any, target: Type) -> Sql:
+    """Return Greatest or Least, which skip NULL. SQLite sorts minus infinity first, and a blob last."""
+    greatest = isinstance(node, functions.Greatest)
+    write = address_key if target.kind == "inet" else ordinary
+    parts = [argument(each, compiler, write) for each in node.source_expressions]
+    if target.kind in {"float", "binary", "inet", "other"}:
+        found = call("pg1_extreme", (str(int(greatest)), []), *parts)
+        return fill("pg1_text('inet key', {0})", found) if target.kind == "inet" else found
+    function, neutral = ("max", "-9e999") if greatest else ("min", "x''")
+    return fill(
+        f"nullif({{0}}, {neutral})", call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in parts))
+    )

@@ -1,0 +1,141 @@
+"""Comparisons between values of different types, the place of NULL in an order, and subqueries as values."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.db import models
+from django.db.models import functions, lookups
+from django.db.models.expressions import Col, ColPairs, ExpressionList, OrderByList, Ref
+from django.db.models.sql import Query
+from django.db.models.sql.constants import LOUTER
+
+from ..translations import Sql, translates
+from . import types
+from .casts import address_key, coerced
+from .sql import Rewritten, by_django, fill, ordinary
+from .types import MOMENTS, Type, type_of
+
+_ORDERING: Final = (
+    *(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual),
+    lookups.Range,
+)
+
+
+def _without_midnight(node: Any, compiler: Any) -> Sql:
+    """Spell a datetime so that it compares with dates. The column of dates stays as it is, and keeps its index."""
+    return fill("replace({0}, ' 00:00:00', '')", ordinary(node, compiler))
+
+
+def _operand(node: Any, lhs: Type, *, ordered: bool) -> Any:
+    """Return the right side of a comparison in the form of the left side."""
+    kind = type_of(node).kind
+    if lhs.kind == "inet" and ordered:
+        return Rewritten(node, address_key)
+    if lhs.kind == "date" and kind in MOMENTS[1:]:
+        return Rewritten(node, _without_midnight)
+    return coerced(node, lhs)
+
+
+@translates(lookups.Exact, lookups.In, *_ORDERING)
+def _comparison(node: Any, compiler: Any) -> Sql | None:
+    direct, ordered = node.rhs_is_direct_value(), isinstance(node, _ORDERING)
+    if direct and type(node.lhs) is Col and not ordered:
+        return None  # by far the most frequent case
+    if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
+        return None
+    lhs, field = type_of(node.lhs), types.declared_field(node.lhs)
+    if lhs.kind in {"json", "other"} or node.bilateral_transforms:
+        return None
+    if direct and not (lhs.kind == "inet" and ordered):
+        declared = types.type_of_field(field).kind
+        if lhs.kind not in MOMENTS or (lhs.kind == "date") == (declared == "date"):
+            return None
+    copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
+    if many and not direct and not isinstance(node.rhs, ExpressionList):
+        return _in_subquery(copy, compiler, lhs)
+    values = (node.rhs if direct else node.rhs.get_source_expressions()) if many else [node.rhs]
+    values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
+    if lhs.kind == "inet" and ordered:
+        copy.lhs = Rewritten(node.lhs, address_key)
+    elif not direct:
+        target = types.common_type([lhs, *map(type_of, values)])
+        if lhs == types.UNKNOWN or (lhs.kind == "numeric" and target.kind == "float" and type(node.lhs) is not Col):
+            copy.lhs, lhs = coerced(node.lhs, target), target
+    changed = [_operand(each, lhs, ordered=ordered) for each in values]
+    if copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
+        return None
+    copy.rhs = ExpressionList(*changed) if many else changed[0]
+    return by_django(copy, compiler)
+
+
+def _in_subquery(copy: Any, compiler: Any, lhs: Type) -> Sql | None:
+    rhs = type_of(copy.rhs)
+    if lhs.kind not in MOMENTS or rhs.kind not in MOMENTS or (lhs.kind == "date") == (rhs.kind == "date"):
+        return None
+    copy.lhs = coerced(copy.lhs, rhs) if lhs.kind == "date" else Rewritten(copy.lhs, _without_midnight)
+    _note_set(copy, compiler)
+    return by_django(copy, compiler)
+
+
+# ---- subqueries
+
+
+@translates(models.Lookup)
+def _note_set(node: Any, compiler: Any) -> None:
+    """Note that the right side of a lookup such as `in` may have many rows."""
+    if getattr(node.rhs, "subquery", False) and not isinstance(node, (lookups.Exact, *_ORDERING)):
+        compiler.row_sets.append(node.rhs)
+
+
+@translates(Query, models.Subquery)
+def _scalar_subquery(node: Any, compiler: Any) -> Sql | None:
+    """Fail if a subquery that stands for one value has several rows. SQLite would take the first."""
+    query = node if isinstance(node, Query) else node.query
+    if query is not node and node.template != models.Subquery.template:
+        return None
+    if query.has_limit_one() or not query.subquery or any(node is each for each in compiler.row_sets):
+        return None
+    if query.default_cols or len(query.select) + len(query.annotation_select) + len(query.extra_select) != 1:
+        return None
+    return fill(
+        '(WITH "the rows"("the value") AS {0} '
+        'SELECT CASE WHEN count(*) > 1 THEN pg1_too_many_rows() ELSE "the value" END FROM "the rows")',
+        node.as_sql(compiler, compiler.connection),
+    )
+
+
+# ---- order
+
+
+def _may_be_null(node: Any, query: Any) -> bool:
+    if query.combinator:
+        return True
+    if isinstance(node, Ref):
+        return _may_be_null(node.get_source_expressions()[0], query)
+    if isinstance(node, Col):
+        join = query.alias_map.get(node.alias)
+        return bool(node.target.null or node.target.generated or join is None or join.join_type == LOUTER)
+    return not isinstance(node, models.Count | functions.Random)
+
+
+@translates(OrderByList)
+def _order_in_window(node: Any, compiler: Any) -> Sql:
+    copy = node.copy()
+    copy.source_expressions = [
+        each if isinstance(each, models.OrderBy) else each.asc() for each in node.source_expressions
+    ]
+    return by_django(copy, compiler)
+
+
+@translates(models.OrderBy)
+def _order(node: Any, compiler: Any) -> Sql | None:
+    """Sort NULL as the greatest value. The clause is left out where it cannot matter, since it may cost an index."""
+    if not compiler.query.alias_cols or isinstance(node.expression, ColPairs):
+        return None  # an index cannot say where NULL goes
+    copy, source = node.copy(), getattr(node.expression, "source", node.expression)
+    if not (node.nulls_first or node.nulls_last) and _may_be_null(node.expression, compiler.query):
+        copy.nulls_first, copy.nulls_last = (True, None) if node.descending else (None, True)
+    if type_of(source).kind == "inet" and not compiler.query.combinator:
+        copy.expression = Rewritten(source if hasattr(node.expression, "ordinal") else node.expression, address_key)
+    return by_django(copy, compiler)

@@ -1,0 +1,322 @@
+"""Expressions of PostgreSQL's type `numeric`.
+
+Such an expression has two forms. The *exact* form is the text that PostgreSQL would return, computed by the functions
+in ``functions/decimals.py``. Results and stored values use that form. The *number* form is the nearest SQLite number,
+which SQLite can compare, sort and group. The compiler's ``compile()`` always gives the number form.
+
+Calling Python for each row is slow. So sums and products of columns and constants are computed as floats and rounded
+to their places, which is exact while the operands are small enough. Only rows with larger operands call Python.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from django.core.exceptions import FullResultSet
+from django.db import models
+from django.db.models import functions
+from django.db.models.expressions import Col, CombinedExpression, Ref
+from django.db.models.sql import Query
+
+from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
+from ..translations import Sql, translates
+from . import types
+from .sql import Rewritten, Writer, argument, call, fill, ordinary
+from .types import number_of, rule_for, type_of
+
+_SAFE_DIGITS: Final = 14
+_MAX_TERMS: Final = 8
+"""A float's error stays below half a unit of the last place for this many digits, in up to this many operands."""
+
+_OPERATORS: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%%": "remainder", "^": "power"}
+_FUNCTIONS: Final[dict[type, str]] = {
+    functions.Mod: "remainder",
+    **{each: each.__name__.lower() for each in (functions.Abs, functions.Ceil, functions.Floor, functions.Sign)},
+    **{each: each.__name__.lower() for each in (functions.Exp, functions.Ln, functions.Log, functions.Power)},
+    **{each: each.__name__.lower() for each in (functions.Round, functions.Sqrt)},
+}
+_AGGREGATES: Final = (models.Sum, models.Avg, models.StdDev, models.Variance)
+
+
+def is_computed(node: Any) -> bool:
+    """Return whether a node is a `numeric` whose number form may lack some of its digits or places."""
+    found = type_of(node)
+    if found.kind != "numeric" or rule_for(_EXACT_FORMS, node) is None:
+        return False
+    if isinstance(node, Query):
+        return not node.combinator and is_computed(*types.selected(node))
+    if isinstance(node, types.CHOOSING):
+        return found.places is None or any(map(is_computed, types.branches(node)))
+    unwrap = rule_for(types.WRAPPED, node)
+    return unwrap is None or is_computed(unwrap(node))
+
+
+def exact(node: Any, compiler: Any) -> Sql:
+    """Return the exact form of a `numeric`. An integer is its own exact form."""
+    if is_computed(node):
+        write: Writer = rule_for(_EXACT_FORMS, node)
+        return write(node, compiler)
+    found, sql = type_of(node), ordinary(node, compiler)
+    if found.kind != "numeric":
+        return sql
+    return fill(f"pg1_decimal({{0}}, {'NULL' if found.places is None else found.places})", sql)
+
+
+def exact_text(node: Any, compiler: Any) -> Sql:
+    """Return the exact form, as text even if the value is an integer."""
+    return fill("CAST({0} AS TEXT)", exact(node, compiler))
+
+
+def for_result(node: Any, compiler: Any) -> Sql:
+    """Return the exact form of a computed node, or its number form in the rows where that is as good."""
+    term = _term(node, compiler)
+    if term is None or isinstance(node, models.Value):
+        return exact(node, compiler)
+    return _unless_large([term], _rounded(term), exact(node, compiler))
+
+
+@translates(CombinedExpression, functions.Cast, models.Value, *_FUNCTIONS, *_AGGREGATES)
+def _number(node: Any, compiler: Any) -> Sql | None:
+    if (constant := number_of(node)) is not None:
+        # A float stays one, because raw SQL around it may divide.
+        return "%s", [float(constant) if isinstance(node.output_field, models.FloatField) else to_sqlite(constant)]
+    if not is_computed(node):
+        return None
+    slow = call("pg1_number", exact(node, compiler))
+    if (term := _term(node, compiler)) is not None:
+        return _unless_large([term], _rounded(term), slow)
+    if isinstance(node, CombinedExpression) and node.connector == "/":
+        return _quotient(_term(node.lhs, compiler), _term(node.rhs, compiler), slow)
+    return slow
+
+
+@translates(models.Window)
+def _window(node: Any, compiler: Any) -> Sql | None:
+    source = node.source_expression
+    if isinstance(source, _AGGREGATES) and is_computed(node):
+        return call("pg1_number", _exact_window(node, compiler))
+    if isinstance(source, models.Avg) and type_of(source) == types.DURATION:
+        return None
+    found: Sql = node.as_sql(compiler, compiler.connection)  # as_sqlite() would change the node's type
+    return found
+
+
+@translates(Ref)
+def _reference(node: Any, compiler: Any) -> Sql | None:
+    if not (compiler.selects_exactly and is_computed(node)) or compiler.query.combinator:
+        return None
+    if hasattr(node, "ordinal") and not getattr(compiler, "qualify", None):  # ORDER BY a position in the same SELECT
+        return fill("({0} + 0)", ordinary(node.source, compiler))
+    return call("pg1_number", (compiler.connection.ops.quote_name(node.refs), []))
+
+
+# ---- arithmetic in floats
+
+
+class _Term(NamedTuple):
+    """A sum or product of columns and constants.
+
+    ``value`` computes the term in floats. ``size`` computes the term with absolute values, and so bounds the error.
+    ``bound`` is the most that ``size`` can be, by the types of the columns.
+    """
+
+    value: Sql
+    size: Sql
+    bound: float
+    places: int
+    operands: int = 1
+
+
+def _term(node: Any, compiler: Any) -> _Term | None:
+    """Return a node as a term, or None if the node is none."""
+    while type(node) is models.ExpressionWrapper:
+        node = node.expression
+    found = type_of(node)
+    if found.kind not in {"integer", "numeric"} or found.places is None or found.places > _SAFE_DIGITS:
+        return None
+    if (constant := number_of(node)) is not None:
+        size = abs(float(constant))
+        return _Term((f"({float(constant)!r})", []), (repr(size), []), size, found.places) if size < 1e18 else None
+    if isinstance(node, Col) or (type(node) is Ref and not is_computed(node)):
+        sql, field = ordinary(node, compiler), types.column_field(node.output_field)
+        digits = getattr(field, "max_digits", None) if isinstance(getattr(node, "source", node), Col) else None
+        bound = 2.0 ** (found.bits - 1) if found.bits else 10.0 ** min((digits or 99) - found.places, 30)
+        return _Term(sql, fill("abs({0} + 0.0)", sql), bound, found.places)
+    if type(node) is not CombinedExpression or found.kind != "numeric" or node.connector not in {"+", "-", "*"}:
+        return None
+    first = _term(node.lhs, compiler)
+    return _combine(first, node.connector, first and _term(node.rhs, compiler))
+
+
+def _combine(first: _Term | None, symbol: str, second: _Term | None) -> _Term | None:
+    if first is None or second is None or first.operands + second.operands > _MAX_TERMS:
+        return None
+    product = symbol == "*"
+    places = first.places + second.places if product else max(first.places, second.places)
+    value = fill(f"({{0}} {symbol} {{1}})", first.value, second.value)
+    size = fill(f"({{0}} {'*' if product else '+'} {{1}})", first.size, second.size)
+    bound = first.bound * second.bound if product else first.bound + second.bound
+    return _Term(value, size, bound, places, first.operands + second.operands) if places <= _SAFE_DIGITS else None
+
+
+def _scaled(term: _Term, places: int | None = None) -> Sql:
+    """Return a term in units of its last place, as a whole float."""
+    return fill(f"round({{0}} * 1e{term.places if places is None else places})", term.value)
+
+
+def _rounded(term: _Term) -> Sql:
+    return fill(f"({{0}} / 1e{term.places})", _scaled(term))
+
+
+def _is_large(term: _Term) -> Sql | None:
+    """Return the condition under which floats are not exact enough for a term, or None if they always are."""
+    digits = (STORED_DIGITS if term.operands == 1 else _SAFE_DIGITS) - term.places
+    return None if term.bound <= 10.0**digits else fill(f"{{0}} >= 1e{digits}", term.size)
+
+
+def _unless_large(terms: list[_Term], fast: Sql, slow: Sql) -> Sql:
+    for large in filter(None, map(_is_large, terms)):
+        fast = fill("CASE WHEN {0} THEN {1} ELSE {2} END", large, slow, fast)
+    return fast
+
+
+def _quotient(dividend: _Term | None, divisor: _Term | None, slow: Sql) -> Sql:
+    if dividend is None or divisor is None:
+        return slow
+    places = max(dividend.places, divisor.places)
+    terms = [each._replace(places=places) for each in (dividend, divisor)]
+    return _unless_large(terms, fill("coalesce({0} / {1}, {2})", *map(_scaled, terms), slow), slow)
+
+
+# ---- aggregates
+
+
+def _condition(node: Any, compiler: Any) -> Sql | None:
+    """Return the SQL of an aggregate's ``filter``, or None."""
+    try:
+        return ordinary(getattr(node.filter, "condition", node.filter), compiler) if node.filter else None
+    except FullResultSet:
+        return None
+
+
+def _filtered(aggregate: Sql, *conditions: Sql | None) -> Sql:
+    given = [each for each in conditions if each is not None]
+    where = " AND ".join(f"{{{place}}}" for place in range(1, len(given) + 1))
+    return fill(f"{{0}} FILTER (WHERE {where})", aggregate, *given) if given else aggregate
+
+
+def _total(term: _Term, slow: Sql, condition: Sql | None) -> Sql:
+    """Return the exact sum of a term. SQLite adds the small values as integers, and Python adds the others."""
+    scaled, large = fill("CAST({0} AS INTEGER)", _scaled(term)), _is_large(term)
+    if term.operands == 1 and not term.places:
+        scaled = term.value if term.bound <= 2**63 else scaled
+    small = _filtered(call("sum", scaled), large and fill("NOT {0}", large), condition)
+    rest = ("NULL", []) if large is None else _filtered(call("pg1_decimal_sum", slow), large, condition)
+    return fill(f"pg1_decimal_total({{0}}, {term.places}, {{1}})", small, rest)
+
+
+def _in_python(node: Any, compiler: Any) -> Sql:
+    """Return an aggregate as one call of a Python class, which also works with DISTINCT and in a window."""
+    value = argument(node.source_expressions[0], compiler, exact)
+    if node.distinct:
+        value = fill("DISTINCT {0} COLLATE pg1_decimal", value)
+    return _filtered(call(f"pg1_decimal_{node.function.lower()}", value), _condition(node, compiler))
+
+
+def _exact_aggregate(node: Any, compiler: Any) -> Sql:
+    source = node.source_expressions[0]
+    term = None if node.distinct else _term(source, compiler)
+    square = _combine(term, "*", term)
+    if term is None or (square is None and isinstance(node, models.StdDev | models.Variance)):
+        return _in_python(node, compiler)
+    slow, condition = exact(source, compiler), _condition(node, compiler)
+    total, count = _total(term, slow, condition), _filtered(call("count", term.value), condition)
+    if isinstance(node, models.Sum):
+        return total
+    if isinstance(node, models.Avg):
+        return call("pg1_decimal_divide", total, count)
+    assert square is not None
+    squares = _total(square, call("pg1_decimal_multiply", slow, slow), condition)
+    function = "pg1_decimal_stddev" if isinstance(node, models.StdDev) else "pg1_decimal_variance"
+    return call(function, count, total, squares, (str(int(node.function.endswith("SAMP"))), []))
+
+
+# ---- exact forms
+
+
+def _exact_window(node: Any, compiler: Any) -> Sql:
+    copy, source = node.copy(), node.source_expression
+    copy.source_expression = Rewritten(source, _in_python if isinstance(source, _AGGREGATES) else exact)
+    found: Sql = copy.as_sql(compiler, compiler.connection)
+    return found
+
+
+def _exact_choice(node: Any, compiler: Any) -> Sql:
+    if isinstance(node, models.Max | models.Min):
+        return _in_python(node, compiler)
+    if isinstance(node, functions.Greatest | functions.Least | functions.NullIf):
+        parts = [argument(each, compiler, exact_text) for each in node.source_expressions]
+        if isinstance(node, functions.NullIf):
+            return fill("nullif({0} COLLATE pg1_decimal, {1})", *parts)
+        return call("pg1_decimal_extreme", (str(int(isinstance(node, functions.Greatest))), []), *parts)
+    found: Sql = types.with_branches(node, lambda each: Rewritten(each, exact)).as_sql(compiler, compiler.connection)
+    return found
+
+
+def _exact_subquery(node: Any, compiler: Any) -> Sql:
+    query = node.clone()
+    query.selects_exactly = True
+    return ordinary(query, compiler)
+
+
+def _exact_reference(node: Any, compiler: Any) -> Sql:
+    sql = node.as_sql(compiler, compiler.connection)
+    return fill(f"pg1_decimal({{0}}, {'NULL' if (places := type_of(node).places) is None else places})", sql)
+
+
+def _exact_cast(node: Any, compiler: Any) -> Sql:
+    (source,), field = node.source_expressions, types.column_field(node.output_field)
+    value = argument(source, compiler, to_decimal)
+    if field.max_digits is None or field.decimal_places is None:
+        return value
+    return fill(f"pg1_decimal_fit({{0}}, {field.max_digits:d}, {field.decimal_places:d})", value)
+
+
+def to_decimal(node: Any, compiler: Any) -> Sql:
+    """Return the exact form of the cast of any node to `numeric`."""
+    kind = type_of(node).kind
+    if kind in {"integer", "numeric"}:
+        return exact(node, compiler)
+    if kind == "float":
+        return fill("pg1_decimal({0}, NULL)", ordinary(node, compiler))
+    return fill("pg1_parse('numeric', {0})", ordinary(node, compiler))
+
+
+def _exact_constant(node: Any, _compiler: Any) -> Sql:
+    constant = number_of(node)
+    assert constant is not None
+    return "%s", [as_text(constant)]
+
+
+def _exact_operator(node: Any, compiler: Any) -> Sql:
+    return call(f"pg1_decimal_{_OPERATORS[node.connector]}", exact(node.lhs, compiler), exact(node.rhs, compiler))
+
+
+def _exact_function(node: Any, compiler: Any) -> Sql:
+    parts = (argument(each, compiler, exact) for each in types.operands(node))
+    return call(f"pg1_decimal_{rule_for(_FUNCTIONS, node)}", *parts)
+
+
+_EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
+    **dict.fromkeys(types.WRAPPED, lambda node, compiler: exact(rule_for(types.WRAPPED, node)(node), compiler)),
+    **dict.fromkeys(types.CHOOSING, _exact_choice),
+    **dict.fromkeys(_FUNCTIONS, _exact_function),
+    **dict.fromkeys(_AGGREGATES, _exact_aggregate),
+    CombinedExpression: _exact_operator,
+    functions.Cast: _exact_cast,
+    models.Value: _exact_constant,
+    models.Window: _exact_window,
+    Query: _exact_subquery,
+    Ref: _exact_reference,
+}

@@ -1,0 +1,101 @@
+"""Tools for composing SQL from the SQL of operands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from string import Formatter
+from typing import Any, Final
+
+from django.core.exceptions import EmptyResultSet, FullResultSet
+from django.db import NotSupportedError, models
+from django.db.models.expressions import Col, CombinedExpression, Ref
+from django.db.models.sql.where import WhereNode
+
+from ..translations import Sql
+from .types import declared_field
+
+Writer = Callable[[Any, Any], Sql]
+"""A function that returns the SQL of a node, given the node and a compiler."""
+
+_MAX_REPEATED: Final = 400
+"""The most characters of SQL that may be written twice. The limit keeps nested expressions from doubling forever."""
+
+
+def ordinary(node: Any, compiler: Any) -> Sql:
+    """Return a node's SQL, in parentheses if the node is a condition."""
+    sql, params = compiler.compile(node)
+    return f"({sql})" if getattr(node, "conditional", False) or isinstance(node, WhereNode) else sql, params
+
+
+def argument(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:
+    """Return the SQL of a function's argument, even if Django knows the argument's value without a query."""
+    try:
+        return write(node, compiler)
+    except EmptyResultSet:
+        value = getattr(node, "empty_result_set_value", NotImplemented)
+        if value is NotImplemented:
+            raise
+        return write(models.Value(value), compiler)
+    except FullResultSet:
+        return write(models.Value(True), compiler)
+
+
+@lru_cache(maxsize=1024)
+def _places(template: str) -> tuple[int, ...]:
+    return tuple(int(name) for _, name, _, _ in Formatter().parse(template) if name)
+
+
+def fill(template: str, *parts: Sql) -> Sql:
+    """Put parts into a template with `{0}`, `{1}` and so on. A part may occur several times, or not at all."""
+    return template.format(*(sql for sql, _ in parts)), [
+        each for place in _places(template) for each in parts[place][1]
+    ]
+
+
+def call(function: str, *parts: Sql) -> Sql:
+    """Return the call of a function."""
+    return f"{function}({', '.join(sql for sql, _ in parts)})", [each for _, params in parts for each in params]
+
+
+def is_repeatable(nodes: list[Any], *parts: Sql) -> bool:
+    """Return whether operands may be written several times, because they are short, cheap and without chance."""
+    return sum(len(sql) for sql, _ in parts) <= _MAX_REPEATED and all(map(_is_simple, nodes))
+
+
+def _is_simple(node: Any) -> bool:
+    if isinstance(node, CombinedExpression | models.ExpressionWrapper | models.functions.Cast):
+        return all(map(_is_simple, node.get_source_expressions()))
+    return isinstance(node, Col | Ref | models.Value)
+
+
+def by_django(node: Any, compiler: Any) -> Sql:
+    """Return the SQL that Django writes for a node. The node's children are translated as usual."""
+    found: Sql = getattr(node, "as_sqlite", node.as_sql)(compiler, compiler.connection)
+    return found
+
+
+def refusal(what: str, advice: str) -> NotSupportedError:
+    """Return the error for a query to which PostgreSQL's answer is not known."""
+    return NotSupportedError(f'With "compatibility": "postgresql", {what} is not supported. {advice}')
+
+
+class Rewritten(models.Expression):
+    """A resolved node whose SQL a given function writes, for use as the child of one of Django's nodes."""
+
+    def __init__(self, node: Any, write: Writer, output_field: Any = None) -> None:
+        super().__init__(output_field)
+        self.node, self.write = node, write
+        self.empty_result_set_value = getattr(node, "empty_result_set_value", NotImplemented)
+
+    def _resolve_output_field(self) -> Any:
+        return declared_field(self.node)
+
+    def get_source_expressions(self) -> list[Any]:
+        return [self.node]
+
+    def set_source_expressions(self, exprs: Any) -> None:
+        (self.node,) = exprs
+
+    def as_sql(self, compiler: Any, connection: Any) -> Any:  # noqa: ARG002 - Django's signature
+        return self.write(self.node, compiler)

@@ -1,0 +1,257 @@
+"""PostgreSQL's regular expressions, translated for Python's :mod:`re`.
+
+The translation spells out every class of characters and every case, so no result depends on Python's Unicode tables.
+A lookup only asks whether there is a match, so it does not matter that the two engines prefer different matches.
+See https://www.postgresql.org/docs/15/functions-matching.html#FUNCTIONS-POSIX-REGEXP.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+from ...exceptions import DataError, NotSupportedError
+from ...sqlite.determinism import patterns
+from . import unicode
+
+if TYPE_CHECKING:
+    from ...sqlite.determinism.functions import FunctionRegistry
+
+Ranges = list[tuple[int, int]]
+
+MAX_LENGTH: Final = 10_000
+MAX_DEPTH: Final = 50
+_MAX_TRANSLATED: Final = 1_000_000
+_LAST: Final = 0x10FFFF
+
+_CONTROLS: Final = dict(zip("abBefnrtv", "\a\b\\\x1b\f\n\r\t\v", strict=True))
+_SHORTHANDS: Final = {"d": "digit", "s": "space", "w": "word"}
+_SMALL_CLASSES: Final = {
+    "ascii": [(0, 127)],
+    "blank": [(9, 9), (32, 32)],
+    "cntrl": [(0, 31), (127, 159)],
+    "xdigit": [(48, 57), (65, 70), (97, 102)],
+}
+_BOUNDARIES: Final = {
+    "m": "(?<!{0})(?={0})",
+    "M": "(?<={0})(?!{0})",
+    "y": "(?:(?<!{0})(?={0})|(?<={0})(?!{0}))",
+    "Y": "(?:(?<={0})(?={0})|(?<!{0})(?!{0}))",
+}
+
+
+def _invalid(why: str) -> DataError:
+    return DataError(f"invalid regular expression: {why}")
+
+
+def _unsupported(what: str) -> NotSupportedError:
+    return NotSupportedError(f'with "compatibility": "postgresql", a regular expression cannot have {what}')
+
+
+def _complement(ranges: Iterable[tuple[int, int]]) -> Ranges:
+    found, start = [], 0
+    for low, high in sorted(ranges):
+        if low > start:
+            found.append((start, low - 1))
+        start = max(start, high + 1)
+    return [*found, (start, _LAST)] if start <= _LAST else found
+
+
+class _Translator:
+    """A reader of one pattern. The result holds for texts whose characters are at most ``highest``."""
+
+    def __init__(self, pattern: str, *, ignores_case: bool, highest: int) -> None:
+        self._pattern, self._at = pattern, 0
+        self._ignores_case, self._highest = ignores_case, highest
+        self._dot_stops = self._anchors_at_lines = self._expanded = False
+        self._opened, self._closed = 0, set[int]()
+
+    def translate(self) -> str:
+        literal = bool(self._take(r"\*\*\*="))
+        if not literal:
+            self._take(r"\*\*\*:")
+            literal = self._options(found[1] if (found := self._take(r"\(\?([a-z]+)\)")) else "")
+        if literal:
+            return "".join(self._set(self._cases(ord(each))) for each in self._pattern[self._at :])
+        translated = self._sequence(0)
+        if self._at < len(self._pattern):
+            raise _invalid("parentheses () not balanced")
+        return translated
+
+    def _options(self, letters: str) -> bool:
+        """Apply the embedded options, and return whether the rest of the pattern is plain text."""
+        for letter in letters:
+            if letter in "be":
+                raise _unsupported(f"the option (?{letter})")
+            if letter in "ci":
+                self._ignores_case = letter == "i"
+            elif letter in "tx":
+                self._expanded = letter == "x"
+            elif letter in "mnpsw":
+                self._dot_stops, self._anchors_at_lines = letter in "mnp", letter in "mnw"
+            elif letter != "q":
+                raise _invalid("invalid embedded option")
+        return "q" in letters
+
+    def _take(self, pattern: str) -> re.Match[str] | None:
+        found = re.compile(pattern, re.ASCII | re.DOTALL).match(self._pattern, self._at)
+        if found:
+            self._at = found.end()
+        return found
+
+    def _skip_comments(self) -> None:
+        self._take(r"(?:\s|#[^\n]*|\(\?#[^)]*\)?)*" if self._expanded else r"(?:\(\?#[^)]*\)?)*")
+
+    def _sequence(self, depth: int) -> str:
+        if depth > MAX_DEPTH:
+            raise _unsupported(f"more than {MAX_DEPTH} levels of parentheses")
+        parts, size = [], 0
+        self._skip_comments()
+        while self._at < len(self._pattern) and self._pattern[self._at] != ")":
+            part = self._constraint(depth)
+            parts.append(self._atom(depth) + self._quantifier() if part is None else part)
+            if (size := size + len(parts[-1])) > _MAX_TRANSLATED:
+                raise _invalid("regular expression is too complex")
+            self._skip_comments()
+        return "".join(parts)
+
+    def _group(self, opening: str, depth: int) -> str:
+        inner = self._sequence(depth + 1)
+        if not self._take(r"\)"):
+            raise _invalid("parentheses () not balanced")
+        return f"{opening}{inner})"
+
+    def _constraint(self, depth: int) -> str | None:
+        """Read something that no quantifier may follow, or return None."""
+        if found := self._take(r"[|^$]|\\[AZ]"):
+            start, end = (r"(?<![^\n])", r"(?![^\n])") if self._anchors_at_lines else (r"\A", r"\Z")
+            return {"^": start, "$": end}.get(found[0], found[0])
+        if found := self._take(r"\\([mMyY])|\[\[:([<>]):\]\]"):
+            return _BOUNDARIES[found[1] or {"<": "m", ">": "M"}[found[2]]].format(self._set(self._class("word")))
+        if found := self._take(r"\(\?<?[=!]"):
+            return self._group(found[0], depth)
+        return None
+
+    def _atom(self, depth: int) -> str:
+        if self._take(r"\(\?:"):
+            return self._group("(?:", depth)
+        if self._take(r"\("):
+            number = self._opened = self._opened + 1
+            group = self._group("(", depth)
+            self._closed.add(number)
+            return group
+        if self._take(r"[*+?]|\{[0-9]"):
+            raise _invalid("quantifier operand invalid")
+        if self._take(r"\."):
+            return r"[^\n]" if self._dot_stops else "(?s:.)"
+        if self._take(r"\["):
+            return self._bracket()
+        if found := self._take(r"\\([1-9])(?![0-9])"):
+            if int(found[1]) not in self._closed:
+                raise _invalid("invalid backreference number")
+            if self._ignores_case:
+                raise _unsupported("a back reference while it ignores case")
+            return f"(?:{found[0]})"
+        item = self._item()
+        return self._set(self._cases(item) if isinstance(item, int) else item)
+
+    def _quantifier(self) -> str:
+        self._skip_comments()
+        if found := self._take(r"[*+?]\??"):
+            return found[0]
+        if not self._take(r"(?=\{[0-9])"):
+            return ""
+        found = self._take(r"\{([0-9]{1,3})(?:,([0-9]{0,3}))?\}\??")
+        if found is None or not int(found[1]) <= int(found[2] or found[1]) <= 255:
+            raise _invalid("invalid repetition count(s)")
+        return found[0]
+
+    def _item(self) -> int | Ranges:
+        """Read a character, or an escape that stands for a character or for a class."""
+        if found := self._take(r"\\([dswDSW])"):
+            ranges = self._class(_SHORTHANDS[found[1].lower()])
+            return _complement(ranges) if found[1].isupper() else ranges
+        if found := self._take(r"\\(?:x([0-9a-fA-F]+)|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(0[0-7]{0,2}))"):
+            return int(found[4], 8) if found[4] else int(found[1] or found[2] or found[3], 16)
+        if found := self._take(r"\\(?:([abBefnrtv])|c(.))"):
+            return ord(_CONTROLS[found[1]]) if found[1] else ord(found[2]) & 31
+        if self._take(r"\\[1-9][0-9]"):
+            raise _unsupported("a back reference or an octal escape of two digits")
+        if found := self._take(r"[^\\]|\\[^A-Za-z0-9]"):
+            return ord(found[0][-1])
+        raise _invalid("invalid escape \\ sequence")
+
+    def _bracket(self) -> str:
+        negated, start = self._take(r"\^"), self._at
+        ranges: Ranges = []
+        while self._at == start or not self._take(r"\]"):
+            if self._at == len(self._pattern):
+                raise _invalid("brackets [] not balanced")
+            if self._take(r"\[[.=]"):
+                raise _unsupported("a collating element or an equivalence class")
+            found = self._take(r"\[:([a-z]*):\]")
+            low = high = self._class(found[1]) if found else self._item()
+            if self._take(r"-(?=[^\]])"):
+                high = self._item()
+                if not (isinstance(low, int) and isinstance(high, int) and low <= high) or self._take(r"-(?=[^\]])"):
+                    raise _invalid("invalid character range")
+            ranges += low if isinstance(low, list) else self._cases(low, high)
+        return self._set(_complement([*ranges, *[(10, 10)] * self._dot_stops]) if negated else ranges)
+
+    def _class(self, name: str) -> Ranges:
+        if name in {"graph", "print"}:
+            return [*unicode.ranges("alnum"), *unicode.ranges("punct"), *[(32, 32)] * (name == "print")]
+        if name == "word":
+            return [*unicode.ranges("alnum"), (95, 95)]
+        if name in {"alnum", "alpha", "digit", "lower", "punct", "space", "upper"}:
+            return list(unicode.ranges("alpha" if self._ignores_case and name in {"lower", "upper"} else name))
+        if name not in _SMALL_CLASSES:
+            raise _invalid("invalid character class")
+        return _SMALL_CLASSES[name]
+
+    def _cases(self, low: int, high: Any = None) -> Ranges:
+        """Return a character or a range, with the other cases if case is ignored."""
+        high = low if high is None else high
+        if not self._ignores_case:
+            return [(low, high)]
+        tables = unicode.lower_mapping(), unicode.upper_mapping()
+        if low == high:
+            return [(table.get(low, low),) * 2 for table in tables]
+        return [(low, high), *((to, to) for table in tables for code, to in table.items() if low <= code <= high)]
+
+    def _set(self, ranges: Ranges) -> str:
+        merged = _complement([*_complement(ranges), (self._highest + 1, _LAST)])
+        written = (f"\\U{low:08x}" + f"-\\U{high:08x}" * (low < high) for low, high in merged)
+        return f"[{''.join(written)}]" if merged else r"[^\x00-\U0010ffff]"
+
+
+@lru_cache(maxsize=256)
+def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> tuple[Callable[[str], Any], str, float]:
+    """Return a pattern's search function, its translation, and the length up to which a search is surely quick.
+
+    Raise DataError if PostgreSQL rejects the pattern, and NotSupportedError if there is no translation.
+    """
+    if len(pattern) > MAX_LENGTH:
+        raise _unsupported(f"more than {MAX_LENGTH} characters")
+    translator = _Translator(pattern, ignores_case=bool(ignores_case), highest=127 if only_ascii else _LAST)
+    translated = translator.translate()
+    try:
+        return re.compile(translated).search, translated, patterns.quick_length(translated)
+    except re.error as error:
+        raise _unsupported(f"this form: {error.msg}") from None
+
+
+def register(registry: FunctionRegistry) -> None:
+    """Register this module's function on one connection."""
+    bounded = patterns.limited(lambda pattern, text: re.search(pattern, text) is not None, registry.search_seconds)
+
+    def matches(text: Any, pattern: Any, ignores_case: int) -> Any:
+        if text is None or pattern is None:
+            return None
+        text = str(text)
+        search, translated, quick_length = prepared(str(pattern), ignores_case, text.isascii())
+        return search(text) is not None if len(text) <= quick_length else bounded(translated, text)
+
+    registry.create_function("pg1_regex", 3, matches, deterministic=True)
