@@ -11,13 +11,15 @@ from typing import Any
 
 import apsw
 from django.core.management.base import CommandError
-from django.db import Error, connections, transaction
+from django.db import Error, connections
 from django.db.migrations.loader import MigrationLoader
 
-from ...backups.copying import Copy, CopyFailed
-from ...backups.engines import Engine, Postgresql, Sqlite
-from ...backups.restoring import catch_up, from_fetched
+from ...backups.restoring import RestoreFailed, catch_up, from_fetched
 from ...backups.taking import keep_reserve
+from ...copying.copy import Copy
+from ...copying.differences import differences
+from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
+from ...copying.plan import Plan
 from ...sqlite.determinism.connections import open_reader, open_writer
 from ...sqlite.file.copying import copy_database
 from ...status import aliases
@@ -42,7 +44,12 @@ def run(context: Context) -> None:
     source, target = context.of(context.options["source"]), context.of(context.options["target"])
     old, new = _connections(source.alias, target.alias)
     try:
-        _check_migrations(source, target)
+        with _opened(source) as old_engine, _opened(target) as new_engine:
+            _check_migrations(source, target)
+            plan = Plan(old_engine, new_engine)
+            told = plan.notes + differences(plan)
+        for note in told:
+            context.command.stderr.write(note)
         if not context.options["yes"]:
             what = f"the rows of all models in {target.alias} ({new.settings_dict['NAME']})"
             confirm(what, f"This replaces {what}.\nType its alias", target.alias)
@@ -51,11 +58,12 @@ def run(context: Context) -> None:
         else:
             with _opened(target, writes=True) as engine:
                 copy = _copy(source, engine)
+        _check_committed(copy, target)
     except CopyFailed as error:
         raise CommandError(f"nothing was changed: {error}") from error
     except (Error, apsw.Error, old.Database.Error, new.Database.Error) as error:
         raise CommandError(f"the copy failed, and can be run again: {error}") from error
-    for note in copy.notes:
+    for note in (each for each in copy.notes if each not in told):
         context.command.stderr.write(note)
     context.inform(f"done: {copy.rows:,} rows of {len(copy.written)} tables were copied and compared.")
 
@@ -78,8 +86,6 @@ def _check_migrations(source: Context, target: Context) -> None:
     """Refuse different migrations. Records of migrations whose files are gone do not count."""
     applied = {}
     for side in (target, source):
-        if side.alias in aliases():
-            catch_up(side.config, side.options["timeout"])
         loader = MigrationLoader(connections[side.alias])
         applied[side.alias] = loader.applied_migrations.keys() & loader.graph.nodes.keys()
     for alias, own in applied.items():
@@ -91,22 +97,40 @@ def _check_migrations(source: Context, target: Context) -> None:
 
 
 @contextmanager
+def _own_connection(alias: str) -> Iterator[Any]:
+    """Give the alias a new connection until the block ends. It is in autocommit mode, and not from a pool."""
+    usual, own = connections[alias], connections.create_connection(alias)
+    if not usual.in_atomic_block and not usual.settings_dict["AUTOCOMMIT"]:
+        usual.close()  # its open transaction may hold locks
+    options = {name: value for name, value in usual.settings_dict["OPTIONS"].items() if name != "pool"}
+    own.settings_dict = {**usual.settings_dict, "AUTOCOMMIT": True, "OPTIONS": options}
+    connections[alias] = own
+    try:
+        own.ensure_connection()
+        yield own
+    finally:
+        connections[alias] = usual
+        own.close()
+
+
+@contextmanager
 def _opened(side: Context, *, writes: bool = False) -> Iterator[Engine]:
     """Yield a database within one transaction. A cluster is only read, from this machine's file."""
-    connection = connections[side.alias]
     if side.alias in aliases():
         catch_up(side.config, side.options["timeout"])
         with closing(open_reader(side.config.name, side.config.registrars)) as reader, reader:
-            yield Sqlite(side.alias, reader, connection.timezone)
-    elif connection.vendor == "postgresql":
-        with transaction.atomic(side.alias), connection.cursor() as cursor:
-            if not writes:
-                cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            yield Sqlite(side.alias, reader, connections[side.alias].timezone)
+        return
+    with _own_connection(side.alias) as connection:
+        if connection.vendor == "postgresql":
+            connection.cursor().execute("BEGIN")
             yield Postgresql(connection, side.options["timeout"])
-    else:  # atomic() would lock a source whose transaction_mode is IMMEDIATE
-        with connection.constraint_checks_disabled(), connection.connection as driver:
-            driver.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
-            yield Sqlite(side.alias, driver, connection.timezone)
+        else:
+            connection.disable_constraint_checking()
+            connection.cursor().execute("BEGIN IMMEDIATE" if writes else "BEGIN")
+            yield Sqlite(side.alias, connection.connection, connection.timezone)
+        if writes:
+            connection.cursor().execute("COMMIT")
 
 
 def _copy(source: Context, target: Engine) -> Copy:
@@ -133,12 +157,18 @@ def _copy_to_cluster(source: Context, target: Context) -> Copy:
     with from_fetched(config, fill, progress_for(target)) as (ready, copy):
         confirmed = replace(target, options={**target.options, "yes": True})
         replace_contents([Replacement(confirmed, ready, source.alias)])
-    target.inform("reading the rows back from the cluster")
-    with _opened(target) as engine:
-        for table, digest in copy.written:
-            if sum(map(table.digest, replace(table, engine=engine).batches())) != digest:
-                raise CommandError(
-                    f"the rows were loaded, but {table.model._meta.label} now differs from the source. Stop all "
-                    f"programs that write to {target.alias}, and run the command again"
-                )
     return copy
+
+
+def _check_committed(copy: Copy, target: Context) -> None:
+    target.inform(f"reading the rows back from {target.alias}")
+    try:
+        with _opened(target) as engine:
+            label = copy.first_difference(engine)
+    except (CopyFailed, RestoreFailed) as error:
+        raise CommandError(f"the rows were loaded, but could not be read back: {error}") from error
+    if label:
+        raise CommandError(
+            f"the rows were loaded, but {label} now differs from the source. Stop all programs that write to "
+            f"{target.alias}, and run the command again"
+        )

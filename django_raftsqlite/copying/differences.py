@@ -1,0 +1,123 @@
+"""Describes what a site loses when it moves from PostgreSQL, and refuses the fields that cannot work."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import connections
+
+from .engines import CopyFailed, Postgresql
+from .plan import Plan, value_field
+from .tables import Table
+
+SETTING = 'OPTIONS["compatibility"] = "postgresql"'
+
+_UNSUPPORTED = re.compile(r"(\w*range|hstore)(\[\d*])*")
+_WITHOUT_SETTING = {
+    "DecimalField": "Decimals are computed as floats or integers, so that 10.00 / 4 is 2",
+    "JSONField": "JSON is compared as text, so that a lookup misses an object whose keys have another order",
+    "SearchVectorField": "Search vectors cannot be searched or updated",
+}
+_TRIGGERS = "SELECT tgname FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(%s)) AND NOT tgisinternal"
+_COLLATED = """
+SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_collation c ON c.oid = attcollation
+WHERE attrelid = to_regclass(quote_ident(%s)) AND (typname = 'citext' OR collname !~* '^(default|c|posix|c.utf-?8)$')
+"""
+_TEXT_ORDER = """
+SELECT coalesce(d ->> 'datlocale', d ->> 'daticulocale', d ->> 'datcollate') FROM pg_database, to_jsonb(pg_database) d
+WHERE datname = current_database() AND 'a' < 'B'
+"""
+"""The database's locale, unless it sorts by code points. The versions of PostgreSQL name its column differently."""
+
+
+def differences(plan: Plan) -> list[str]:
+    """Return a note for each kind of thing that will not carry over from PostgreSQL. Raises CopyFailed."""
+    source, target = plan.source, plan.target.alias
+    if not isinstance(source, Postgresql):
+        return []
+    compatible = getattr(connections[target], "compatibility", None) == "postgresql"
+    _refuse_fields(plan, compatible=compatible)
+    notes = [
+        f"{source.alias} sorts text by the locale {locale}, and {target} by code points: B comes before a."
+        for (locale,) in source.run(_TEXT_ORDER)
+    ]
+    found: dict[str, list[str]] = {}
+    for old, new in plan.pairs:
+        for what, name in _lost_rules(old, new):
+            found.setdefault(what, []).append(name)
+    notes += [f"{what}: {', '.join(names)}." for what, names in found.items()]
+    if not compatible:
+        found = {}
+        for old, _ in plan.pairs:
+            for what, name in _other_answers(old):
+                found.setdefault(what, []).append(name)
+        lines = [
+            f"{target} lacks {SETTING}, so some queries will silently give other answers:",
+            "contains and startswith ignore case, only ASCII letters have a case, and NULL sorts first.",
+            "Lengths and ranges are not enforced, and a division by zero gives NULL.",
+            *(f"{what}: {', '.join(names)}." for what, names in found.items()),
+        ]
+        notes.append("\n  ".join(lines))
+    return notes
+
+
+def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
+    refused = []
+    for old, _ in plan.pairs:
+        for field in filter(None, old.fields):
+            kind = field.db_type(connections[old.engine.alias]) or ""
+            if _UNSUPPORTED.fullmatch(kind):
+                refused.append(f"{field} has the type {kind}. Replace it with other fields, such as a JSONField.")
+            elif kind.endswith("]") and not compatible:
+                refused.append(f"{field} is an array, which needs {SETTING}.")
+    if refused:
+        raise CopyFailed("\n  ".join([f"these fields cannot work in {plan.target.alias}:", *refused]))
+
+
+def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
+    """Yield the constraints, triggers and collations that only the source's table has, each with a heading."""
+    label, target = old.model._meta.label, new.engine.alias
+    theirs, ours = _constraints(old), _constraints(new)
+    # Each backend has its own names for the constraints that belong to fields.
+    alike = {(frozenset(each["columns"]), each["unique"]) for each in ours.values()}
+    for name, each in theirs.items():
+        unnamed = each["unique"] or re.search(r"_check\d*$", name)
+        if name not in ours and not (unnamed and (frozenset(each["columns"]), each["unique"]) in alike):
+            yield f"{target} does not enforce these constraints", f"{name} of {label}"
+    kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
+    for (name,) in old.engine.run(_TRIGGERS, old.name):
+        if name not in kept:
+            yield f"{target} lacks these triggers", f"{name} of {label}"
+    for (column,) in old.engine.run(_COLLATED, old.name):
+        if column in old.columns:
+            yield "These fields lose PostgreSQL's way of comparing text", old.label(old.columns.index(column))
+
+
+def _constraints(table: Table) -> dict[str, Any]:
+    """Return a table's unique, check and exclusion constraints, as Django's introspection describes them."""
+    connection = connections[table.engine.alias]
+    if table.name in table.engine.views:
+        return {}
+    with connection.cursor() as cursor:
+        found = connection.introspection.get_constraints(cursor, table.name)
+    return {
+        name: each
+        for name, each in found.items()
+        if not each["primary_key"] and (each["unique"] or not (each["index"] or each["foreign_key"]))
+    }
+
+
+def _other_answers(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield the fields whose queries differ without the setting, each with the difference."""
+    for field in filter(None, table.fields):
+        for kind in type(value_field(field)).__mro__:
+            if kind.__name__ in _WITHOUT_SETTING:
+                yield _WITHOUT_SETTING[kind.__name__], str(field)
+    meta = table.model._meta
+    if value_field(meta.pk).get_internal_type() == "UUIDField":
+        for field in (each for each in meta.private_fields if hasattr(each, "object_id_field_name")):
+            key = field.related_model._meta.get_field(field.object_id_field_name)
+            if key.get_internal_type() != "UUIDField":
+                yield "A filter across a generic relation finds nothing if it compares a UUID with text", str(field)

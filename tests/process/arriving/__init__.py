@@ -1,0 +1,1 @@
+"""An application whose tables the tests of ``raft copy`` alter."""
