@@ -11,6 +11,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteDatabaseSchemaEditor
 from django.db.backends.utils import strip_quotes
 
+from .migrating.advice import advice_for
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 
@@ -60,6 +61,8 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         return self
 
     def __exit__(self, exc_type, exc_value, traceback):
+        if exc_value is not None and (advice := advice_for(exc_value)):
+            exc_value.add_note(advice)
         # Unlike Django's, this ends the transaction if a check fails, and checks nothing after another error.
         with ExitStack() as stack:
             stack.callback(self._enable_foreign_keys)

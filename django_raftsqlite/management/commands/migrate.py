@@ -21,6 +21,7 @@ from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout,
 from ...gateway import gateway
 from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
+from ...migrating.advice import advice_for
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
@@ -69,6 +70,15 @@ class Command(Overridden):
             metavar="SECONDS",
             help=f"How long to wait while another process migrates this database. Defaults to {WAIT_SECONDS:g}.",
         )
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        try:
+            return super().execute(*args, **options)
+        except Error as error:
+            # A program that calls the command gets the database's error, with the advice as its note.
+            if getattr(self, "_called_from_command_line", False) and (advice := advice_for(error)):
+                raise CommandError(advice) from error
+            raise
 
     def handle(self, *args: Any, **options: Any) -> Any:
         alias = options.get("database") or DEFAULT_DB_ALIAS
