@@ -37,8 +37,8 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
 
 @pytest.mark.parametrize("imitation", Imitation)
 def test_the_manual_lists_each_accepted_difference(imitation: Imitation) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "limitations.md").read_text()
-    assert imitation.value in page.partition("## Differences from PostgreSQL")[2]
+    page = (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text()
+    assert imitation.value in page.partition("### Transactions")[2]
 
 
 def test_the_comparison_rejects_serializable_transactions(postgresql: Postgresql, tmp_path: Path) -> None:

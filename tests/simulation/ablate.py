@@ -31,7 +31,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.ablate", description=__doc__)
     parser.add_argument("--seeds", type=int, default=100, help="how many to try")
     parser.add_argument("--check", action="store_true", help="those that are to be missed, within as many as stated")
-    parser.add_argument("--table", action="store_true", help="print the rows of the table in docs/testing.md")
+    parser.add_argument("--table", action="store_true", help="print the rows of the table in this folder's README.md")
     parser.add_argument("names", nargs="*", help="parts of the names of protections; all if none is given")
     options = parser.parse_args()
     if options.table:

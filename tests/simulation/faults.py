@@ -76,7 +76,7 @@ class Faults:
     def _unnoticed(self, machine: Machine, kind: str) -> bool:
         """Return whether the fault would kill a member that has not yet detected a write by another program.
 
-        Such a write may then stay undetected (docs/design.md, edge cases), so random scenarios avoid the case.
+        Such a write may then stay undetected (docs/design/replay.md), so random scenarios avoid the case.
         """
         members = self._simulation.machines if kind in {"blink_all", "relapse", "cramp", "crowd"} else [machine]
         return any(each.touched and (each.host is None or each.host.suspect is None) for each in members)

@@ -106,7 +106,7 @@ class Poisons:
         poison.place = place or poison.place
         if poison.at_commit == at_commit and self._world.now < poison.until[machine]:
             self._simulation.checks.stuck += 1
-            # A kill may hide what another program wrote to the file (docs/design/edge-cases.md).
+            # A kill may hide what another program wrote to the file (docs/design/replay.md).
             if poison.deadly and not machine.touched:
                 self._end_process(machine)
             raise MemoryError if machine.number % 2 else apsw.FullError("database or disk is full")

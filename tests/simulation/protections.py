@@ -1,7 +1,7 @@
 """The protections in the shell around pysyncobj, each with a switch. Without any one protection, a test must fail.
 
 Only tests switch protections off. Each entry names the fault from the audit that the protection prevents, and the
-evidence that the protection is needed: random seeds of the simulation, or a directed test. ``docs/testing.md`` has
+evidence that the protection is needed: random seeds of the simulation, or a directed test. ``README.md`` has
 the table.
 """
 
@@ -514,7 +514,7 @@ PROTECTIONS = (
         "stuck, not failed",
         "(design)",
         "a member that cannot apply an entry still stores and votes",
-        "a group whose machines all lack room has no leader any more",
+        "a cluster whose machines all lack room has no leader any more",
         switches.failed_where_stuck,
         seeds=5,
     ),
@@ -530,7 +530,7 @@ PROTECTIONS = (
         "promise before an abort",
         "(design)",
         "a request is aborted only when every member has promised not to apply it",
-        "a member applies what the group has aborted",
+        "a member applies what the cluster has aborted",
         switches.aborts_unpromised,
         seeds=50,
         needs="poison",

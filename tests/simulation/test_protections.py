@@ -80,7 +80,7 @@ def test_the_simulation_misses_each_protection_within_the_seeds_that_are_stated(
 
 
 def test_every_protection_is_shown_to_be_needed_and_stands_in_the_documentation() -> None:
-    text = (ROOT / "docs" / "testing.md").read_text()
+    text = (ROOT / "tests/simulation/README.md").read_text()
     for protection in PROTECTIONS:
         assert protection.seeds is not None or protection.directed, protection.name
-        assert protection.row in text, f"not in docs/testing.md: {protection.row}"
+        assert protection.row in text, f"not in tests/simulation/README.md: {protection.row}"

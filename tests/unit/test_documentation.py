@@ -41,7 +41,7 @@ def written() -> set[str]:
     return found
 
 
-@pytest.mark.parametrize("page", ["consensus.md", "testing.md"])
+@pytest.mark.parametrize("page", ["consensus.md", "testing.md", "../tests/simulation/README.md"])
 def test_every_test_that_a_page_names_exists(page: str) -> None:
     functions = written()
     files = {str(path.relative_to(TESTS)) for path in TESTS.rglob("test_*.py")}
@@ -61,7 +61,7 @@ def test_every_test_that_a_page_names_exists(page: str) -> None:
 
 PAGES = [
     path.relative_to(ROOT).as_posix()
-    for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+    for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), TESTS / "simulation/README.md"]
     if path.name not in {"CHANGELOG.md", "changelog.md"}
 ]
 OURS = ("benchmarks", "deploy", "django_raftsqlite", "docs", "testproject", "tests")
@@ -310,12 +310,6 @@ def sidebar() -> list[tuple[str, list[tuple[str, str]]]]:
 def test_the_sidebar_has_every_page() -> None:
     shown = {page for _, pages in sidebar() for _, page in pages}
     assert {path.stem for path in (ROOT / "docs").glob("*.md")} - shown == {"index"}
-
-
-def test_the_map_in_the_readme_is_the_sidebar() -> None:
-    table = (ROOT / "README.md").read_text().partition("## Documentation")[2]
-    found = re.findall(r"^\| (.+?) \| (\[.+) \|$", table.replace("CHANGELOG.md", "docs/changelog.md"), re.MULTILINE)
-    assert [(caption, re.findall(r"\[(.+?)\]\(docs/(.+?)\.md\)", links)) for caption, links in found] == sidebar()
 
 
 def texts(source: str) -> Iterator[str]:

@@ -241,11 +241,10 @@ def test_the_page_of_transactions(database: Any) -> None:
     try:
         pk = Item.objects.create(left=10, state="new").pk
         Account.objects.create(pk=pk, name="a", balance=30)
-        run(
-            "transactions.md",
-            {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction}
-            | {"Order": Order, "lock": lock, "charge": Mock(), "Payment": Payment, "Account": Account},
-        )
+        names = {"Item": Item, "Job": Item, "pk": pk, "F": F, "transaction": transaction, "shared_task": Mock()}
+        names |= {"order": Mock(), "lock": lock, "charge": Mock(), "Payment": Payment, "Account": Account}
+        run("transactions.md", names)
+        run("modes.md", names)
         assert Item.objects.values_list("left", "state").get() == (6, "taken")
         assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
@@ -262,6 +261,7 @@ def test_the_page_of_reads() -> None:
     with transaction.atomic():
         names["order"] = Order.objects.create()
         run("reads.md", names)
+        exec(blocks("modes.md", "python")[0], names)
     assert names["stock"] == 7
     names["send_invoice"].delay.assert_called_once()
     names["dashboard"](None)
