@@ -148,6 +148,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             slow_statement=configuration.slow_statement,
         )
         connection.read_committed = configuration.read_committed
+        if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:
+            connection.relax_immediate()
         # A write that passed a TestCase's transaction would outlast the test's rollback.
         connection.keep_turn_while(partial(begun_by_test_case, self.atomic_blocks))
         setup = ["PRAGMA foreign_keys = ON", *configuration.init_commands]

@@ -68,6 +68,8 @@ ROW_LOCKS_SINCE = 5
 
 # Version 6
 
+LONGER_ROW_LOCKS_SINCE = 6
+"""Newly published row locks last long enough to survive a stall of three seconds."""
 POSTGRESQL_FUNCTIONS_SINCE = 6
 """Writes and the schema may call the SQL functions `pg1_*`, which compute PostgreSQL's answers."""
 KEPT_COUNTERS_SINCE = 6

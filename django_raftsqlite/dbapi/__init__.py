@@ -7,7 +7,7 @@
 - ``transaction.py``: a transaction from BEGIN to COMMIT, with its modes and a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
 - ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
-- ``read_committed.py``: the transaction that locks its rows. ``row_claim.py`` renews the locks, and waits for others.
+- ``read_committed.py``: transactions that lock their rows. ``row_claim.py`` renews the locks, and waits for others.
 - ``pinning.py``: rewrites an INSERT so that a rebase returns the same ids.
 - ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
 - ``capabilities.py``: refuses writes that another member would compute differently.

@@ -202,6 +202,14 @@ class Connection:
     def read_committed(self, value: bool) -> None:
         self._executor.read_committed = value
 
+    def relax_immediate(self) -> None:
+        """Keep BEGIN IMMEDIATE and EXCLUSIVE from stopping other writers while :attr:`read_committed` is true.
+
+        Libraries send these words because they see SQLite. Such a transaction then stays serializable, but waits only
+        for the rows that it touches, and steps aside while idle. :meth:`keep_turn` restores the usual meaning.
+        """
+        self._executor.relaxes_immediate = True
+
     @property
     def lost(self) -> bool:
         """Whether the open transaction was already rolled back because of a failure.

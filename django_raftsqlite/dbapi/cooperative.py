@@ -34,7 +34,8 @@ class CooperativeTransaction(Transaction):
     """A transaction that steps aside (releases its turn to write) when the host asks, or to wait for a row lock.
 
     The host asks when the transaction has been idle while other writers wait, and before the host exits. A
-    concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``.
+    concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``. A transaction that takes
+    locks is also asked after a longer pause if nobody waits.
 
     The next statement rebases the transaction, which must then return the same ids for its new rows. So a turn ends
     with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
@@ -122,7 +123,7 @@ class CooperativeTransaction(Transaction):
         pins = self._pins() if urgency is Urgency.NOW or self._can_return() else None
         if pins is not None and (urgency is Urgency.NOW or pins.complete):
             self._end_turn(session, pins)
-        elif self.mode.is_concurrent:
+        elif self.mode.is_concurrent or self.takes_locks:
             self.lock()
         else:
             self._allow(self._allowance._replace(step_aside=inf))

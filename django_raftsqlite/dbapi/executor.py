@@ -40,11 +40,12 @@ from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
 from .literals import MAX_PARAMETERS, with_literals
-from .read_committed import ReadCommittedTransaction
+from .read_committed import LockingTransaction, ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Mode, Transaction
 from .types import adapt_all
 
+_CLASSES = {Mode.RELAXED_IMMEDIATE: LockingTransaction, Mode.READ_COMMITTED: ReadCommittedTransaction}
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
 
 
@@ -68,7 +69,7 @@ class Executor:
         committed: Callable[[], None] | None = None,
         patient: bool = True,
     ) -> None:
-        self.read_committed = False
+        self.read_committed = self.relaxes_immediate = False
         self._patient = patient
         self._has_row_locks = False
         self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
@@ -197,7 +198,7 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        needs_turn = classified.for_update or transaction.mode is Mode.IMMEDIATE
+        needs_turn = classified.for_update or transaction.mode.is_immediate
         if transaction.session is not None or needs_turn:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.takes_locks:
@@ -431,7 +432,7 @@ class Executor:
     def _local(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction = self.transaction
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
-            if transaction.mode is Mode.IMMEDIATE:
+            if transaction.mode.is_immediate:
                 transaction.write(self._pragmas, reason=sql)
             if transaction.session is not None or transaction.in_savepoint:
                 raise NotSupportedError(
@@ -497,16 +498,19 @@ class Executor:
 
     def _mode_for(self, word: str) -> Mode:
         """Return the mode of a transaction that begins with ``BEGIN word``."""
-        if word in {"IMMEDIATE", "EXCLUSIVE"}:
+        immediate = word in {"IMMEDIATE", "EXCLUSIVE"}
+        if immediate and not (self.read_committed and self.relaxes_immediate):
             return Mode.IMMEDIATE
         if not self.read_committed:
             return Mode.CONCURRENT if word == "CONCURRENT" else Mode.DEFERRED
         if not self._has_row_locks:
             self._has_row_locks = read_protocol(self._readers.idle().connection) >= ROW_LOCKS_SINCE
-        return Mode.READ_COMMITTED if self._has_row_locks else Mode.IMMEDIATE
+        if not self._has_row_locks:
+            return Mode.IMMEDIATE
+        return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
     def _new(self, mode: Mode, **options: Any) -> Transaction:
-        kind = ReadCommittedTransaction if mode is Mode.READ_COMMITTED else CooperativeTransaction
+        kind = _CLASSES.get(mode, CooperativeTransaction)
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
         return kind(self._node, self._readers, self.timeout, mode=mode, **options)
 

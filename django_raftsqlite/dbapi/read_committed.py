@@ -1,8 +1,9 @@
-"""The isolation level READ COMMITTED: a transaction that locks its rows instead of checking its reads."""
+"""The transactions that lock their rows: a serializable one, and that of the isolation level READ COMMITTED."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +12,9 @@ from ..exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Author, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Pinned, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import IS_PUBLISHED, LOCKED, merged
+from ..sqlite.replay.row_locks import IS_PUBLISHED, LOCKED, WHOLE, merged
+from ..sqlite.tables import read_base
+from ..sqlite.text import QUERIES, traits
 from .cooperative import CooperativeTransaction
 from .pinning import Pins
 from .row_claim import RETRY_SECONDS
@@ -21,17 +24,14 @@ from .transaction import savepoint_statement
 _PUBLISHED = result_digest(0, Result(rows=[(1,)]))
 
 
-class ReadCommittedTransaction(CooperativeTransaction):
-    """A concurrent transaction whose statements each see the newest state, and whose rows other writers wait for.
+class LockingTransaction(CooperativeTransaction):
+    """A serializable transaction whose rows other writers wait for.
 
-    While the transaction has the turn, it excludes all writers, and its script is that of a serializable
-    transaction. When it steps aside, it publishes its row locks and replaces the script: plain reads are dropped,
-    locking reads become checks of their rows, and writes name their rows and values.
+    While the transaction has the turn, it excludes all writers. When it steps aside, it publishes its row locks.
+    Safety does not rest on the locks: a rebase checks that they are still published, and that each write changes the
+    same rows in the same way.
 
-    Safety does not rest on the locks. A rebase checks that they are still published, and that each write changes the
-    same rows from the same values. If a turn is lost before its locks are published, its reads are compared too.
-
-    A transaction that keeps its turn from the start, as a migration does, takes no locks and is serializable.
+    A transaction that keeps its turn from the start, as a migration does, takes no locks.
     """
 
     takes_locks = True
@@ -97,7 +97,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._script.add(step)  # scratch has undone the whole statement, even with OR FAIL
             return
         if isinstance(outcome, Result) and outcome.footprint is not None:
-            step.locks, step.digest, step.pinned = outcome.footprint
+            step.locks, step.digest, _ = outcome.footprint
         super()._record_write(step, outcome)
 
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
@@ -114,11 +114,70 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def _pin(self, pins: Pins) -> None:
         super()._pin(pins)
+        if self._locks():
+            self._script.add(self._publication_check())
+
+    def _publication_check(self) -> Step:
+        return Step(Statement(IS_PUBLISHED, (self._id,), *self._moment(), _PUBLISHED))
+
+    def _must_compare_reads(self) -> bool:
+        """Return whether a rebase onto another state must compare the results of the reads."""
+        return True
+
+    def _check_script(self, session: WriteSession) -> None:
+        if not self.takes_locks:
+            super()._check_script(session)
+            return
+        try:
+            self._script.check(session, reads=session.base != self._script_base and self._must_compare_reads())
+        except RowLocked as blocked:
+            raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
+        except TransactionConflict as conflict:
+            if self._script.failed == IS_PUBLISHED:
+                raise _conflict("its row locks expired while its process was stalled or cut off") from conflict
+            raise
+
+
+class ReadCommittedTransaction(LockingTransaction):
+    """A concurrent transaction that locks its rows, and whose statements each see the newest state.
+
+    When the transaction steps aside, it replaces the script: plain reads are dropped, locking reads become checks of
+    their rows, and writes name their rows and values.
+
+    If a turn is lost instead, its reads are compared only if they may have relied on something that was lost with it:
+    a lock that was not published, or another transaction's COMMIT that was still under way.
+    """
+
+    _reads_are_exposed = False  # whether the loss of this turn would take away what a read may have relied on
+
+    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            step.pinned = outcome.footprint.pinned
+            self._note_locks(outcome.footprint.locks)
+        super()._record_write(step, outcome)
+
+    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
+        super()._record_read(statement, outcome)
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            self._note_locks(outcome.footprint.locks)
+        if self.session is not None and not self._reads_are_exposed and traits(statement.sql).verb in QUERIES:
+            self._reads_are_exposed = self.session.base != read_base(self._readers.idle().connection)
+
+    def _note_locks(self, locks: Sequence[RowLock]) -> None:
+        held = {} if self._published is None else self._published.held
+        if any(key not in held.get(table, ()) and WHOLE not in held.get(table, ()) for table, key, _ in locks):
+            self._reads_are_exposed = True
+
+    def _must_compare_reads(self) -> bool:
+        return self._reads_are_exposed
+
+    def _pin(self, pins: Pins) -> None:
+        pins.rewrite()
         if not self.takes_locks:
             return
-        steps, self._net, self._script = self._net, [], Script()
+        steps, self._net, self._script, self._reads_are_exposed = self._net, [], Script(), False
         if any(step.locks for step in steps):
-            self._script.add(Step(Statement(IS_PUBLISHED, (self._id,), *self._moment(), _PUBLISHED)))
+            self._script.add(self._publication_check())
         done = 0
         for place, savepoint in enumerate(self._savepoints):
             self._keep(steps[done : savepoint.mark])
@@ -135,19 +194,6 @@ class ReadCommittedTransaction(CooperativeTransaction):
             for each in pinned:
                 self._net.append(each)
                 self._script.add(each)
-
-    def _check_script(self, session: WriteSession) -> None:
-        if not self.takes_locks:
-            super()._check_script(session)
-            return
-        try:
-            self._script.check(session, reads=session.base != self._script_base)
-        except RowLocked as blocked:
-            raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
-        except TransactionConflict as conflict:
-            if self._script.failed == IS_PUBLISHED:
-                raise _conflict("its row locks expired while its process was stalled or cut off") from conflict
-            raise
 
 
 def _pinned(step: Step, pinned: Pinned) -> Step:

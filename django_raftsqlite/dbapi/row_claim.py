@@ -12,10 +12,12 @@ from ..exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Una
 from ..node.api import Ended, Node
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.locks import LockAction
-from ..sqlite.replay.row_locks import LEASE_MS, claim_request, deadlock, describe, read_holders, waits_for
+from ..sqlite.replay.row_locks import claim_request, deadlock, describe, read_holders, waits_for
 from .errors import borrowed
 
-RENEW_SECONDS = LEASE_MS / 1000 / 4
+RENEW_SECONDS = 0.5
+"""The pause between renewals. What remains of the locks' lease is the longest stall that they survive."""
+RENEWAL_TIMEOUT_SECONDS = 0.75
 RETRY_SECONDS = 0.05
 POLL_SECONDS = 0.25
 RELEASE_SECONDS = 0.5
@@ -84,7 +86,7 @@ class RowClaim:
         pause = RENEW_SECONDS
         with suppress(Ended):
             while not self._over.wait(pause):
-                pause = RENEW_SECONDS if self._send(LockAction.RENEW, RENEW_SECONDS) else RETRY_SECONDS
+                pause = RENEW_SECONDS if self._send(LockAction.RENEW, RENEWAL_TIMEOUT_SECONDS) else RETRY_SECONDS
         if not self._released:
             self._send(LockAction.RELEASE, self._node.config.timeout)  # after a failure, the locks expire
 

@@ -7,7 +7,7 @@ These are the values of :class:`State`::
                 │                                            ▲  │ │                │ rebase
                 └────────────────────────────────────────────┘  │ └► STEPPED_ASIDE ┤
                   a write, a locking read, or any statement     │    (idle)        │
-                  in the mode IMMEDIATE                         └► WAITS_FOR_ROW ──┘
+                  in an immediate mode                          └► WAITS_FOR_ROW ──┘
 
     any state ── a failed rebase, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
     any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
@@ -55,6 +55,8 @@ class Mode(Enum):
     """The first write takes the turn. The transaction steps aside when it has been idle for milliseconds."""
     IMMEDIATE = auto()
     """The first statement takes the turn, and the transaction keeps it while idle. BEGIN EXCLUSIVE means the same."""
+    RELAXED_IMMEDIATE = auto()
+    """The first statement takes the turn. The transaction locks its rows, and steps aside as a deferred one does."""
     READ_COMMITTED = auto()
     """The transaction steps aside as a concurrent one does, but locks its rows instead of checking its reads."""
 
@@ -62,6 +64,11 @@ class Mode(Enum):
     def is_concurrent(self) -> bool:
         """Whether a transaction steps aside after milliseconds."""
         return self in (Mode.CONCURRENT, Mode.READ_COMMITTED)
+
+    @property
+    def is_immediate(self) -> bool:
+        """Whether even a read takes the turn."""
+        return self in (Mode.IMMEDIATE, Mode.RELAXED_IMMEDIATE)
 
 
 class State(Enum):
@@ -156,7 +163,7 @@ class Transaction(ABC):
         self.seen: Base | None = None
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
-        if mode is Mode.IMMEDIATE:
+        if mode.is_immediate:
             self.lock()
 
     @property

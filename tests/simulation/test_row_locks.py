@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
+from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
@@ -15,14 +15,15 @@ from .scripted import scripted
 ADD = "UPDATE account SET balance = balance + 1 WHERE id = {} RETURNING balance"
 FIRST, SECOND, THIRD, OTHER = map(ADD.format, range(4))
 LOCK_FIRST = f"SELECT balance FROM account WHERE id = 0 {FOR_UPDATE}"
+CREATE = "INSERT INTO created (name) VALUES (1) RETURNING id"
 COUNT = "UPDATE counter SET n = n + 1 RETURNING n"
 
 
-def atomic(cluster, *steps, mode=""):
+def atomic(cluster, *steps, mode="", read_committed=False):
     """Return a transaction of statements and pauses, at READ COMMITTED unless ``mode`` is given."""
 
     def act(connection):
-        connection.read_committed, values = not mode, []
+        connection.read_committed, values = read_committed or not mode, []
         connection.execute(f"BEGIN {mode}")
         for step in steps:
             if isinstance(step, str):
@@ -62,13 +63,13 @@ def keep_busy(cluster, machine, act):
     return cluster.begin(machine, repeat)
 
 
-def test_a_transaction_that_never_steps_aside_writes_one_entry():
+def test_a_transaction_whose_pauses_are_short_writes_one_entry():
     with scripted() as cluster:
 
         def count_entries(connection):
             alone(OTHER)(connection)  # registers the process
             before = cluster.checks.last_committed
-            atomic(cluster, LOCK_FIRST, 2.0, FIRST, "INSERT INTO created (name) VALUES (1) RETURNING id")(connection)
+            atomic(cluster, LOCK_FIRST, 0.4, FIRST, 0.4, CREATE)(connection)
             cluster.world.sleep(4.0)
             return cluster.checks.last_committed - before
 
@@ -192,6 +193,107 @@ def test_a_holder_that_has_lost_its_row_never_commits_a_number_that_another_got(
         cluster.second.guests[0].stalled_until = cluster.world.now + 6.0
         assert cluster.do(cluster.third, alone(COUNT)).result == [1]
         assert isinstance(cluster.end(holder).result, TransactionConflict)
+
+
+@pytest.mark.parametrize("published", [True, False], ids=["published", "within its turn"])
+def test_rows_stay_held_through_a_stall_of_three_seconds(published):
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, LOCK_FIRST, 4.0, FIRST, published=published)
+        cluster.let_pass(0.45 if published else 0.0)  # just before the first renewal
+        cluster.second.guests[0].stalled_until = cluster.world.now + 3.0
+        waiter = cluster.begin(cluster.third, alone(FIRST))
+        keep_busy(cluster, cluster.first, alone(OTHER))
+        assert results(cluster, holder, waiter) == [[100, 101], [102]]
+
+
+def test_a_process_that_stalls_within_its_turn_holds_other_writers_up_for_less_than_their_timeout():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, LOCK_FIRST, 6.0, published=False)
+        cluster.second.guests[0].stalled_until = cluster.world.now + 60.0
+        writer = cluster.do(cluster.third, alone(SECOND))
+        assert writer.result == [101] and writer.seconds < 4.0
+
+
+@pytest.mark.parametrize("where", ["first", "second"], ids=["leader", "follower"])
+@pytest.mark.parametrize("fault", ["killed", "stalled"])
+def test_rows_outlive_their_host_once_the_transaction_has_been_idle_for_half_a_second(where, fault):
+    with scripted() as cluster:
+        machine = getattr(cluster, where)
+        holder = hold(cluster, machine, LOCK_FIRST, 6.0, FIRST, published=False)
+        cluster.let_pass(0.45)
+        waiter = cluster.begin(cluster.third, atomic(cluster, 0.01, FIRST))
+        if fault == "killed":
+            machine.kill()
+            cluster.let_pass(1.0)
+            machine.boot()
+        else:
+            machine.process.stalled_until = cluster.world.now + 3.0
+        assert results(cluster, holder, waiter) == [[100, 101], [102]]
+
+
+@pytest.mark.parametrize("published", [True, False], ids=["lock kept", "lock lost"])
+def test_a_changed_read_fails_a_transaction_only_if_its_lock_was_lost(published):
+    with scripted() as cluster:
+        steps = LOCK_FIRST, 0.3, "SELECT n FROM counter", 3.0, FIRST
+        holder = hold(cluster, cluster.second, *steps, published=published)
+        cluster.let_pass(0.3)
+        cluster.second.kill()
+        cluster.do(cluster.third, alone(COUNT) if published else atomic(cluster, LOCK_FIRST, COUNT))
+        cluster.second.boot()
+        result = cluster.end(holder).result
+        assert result == [100, 0, 101] if published else isinstance(result, TransactionConflict)
+
+
+@pytest.mark.parametrize(("away", "outlasts"), [(4.5, True), (6.0, False)])
+def test_a_waiter_outlasts_a_change_of_its_host_for_timeout(away, outlasts):
+    with scripted(timeout=5.0) as cluster:
+        hold(cluster, cluster.second, FIRST, 9.0)
+        waiter = cluster.begin(cluster.third, atomic(cluster, FIRST), cluster.guest(cluster.third))
+        cluster.let_pass(1.0)
+        cluster.third.kill()
+        cluster.let_pass(away)
+        cluster.third.boot()
+        result = cluster.end(waiter).result
+        assert result == [102] if outlasts else isinstance(result, Unavailable)
+
+
+def exclusive(cluster, *steps):
+    """Return the transaction of a library that asks for EXCLUSIVE at READ COMMITTED."""
+
+    def act(connection):
+        connection.relax_immediate()
+        return atomic(cluster, *steps, mode="EXCLUSIVE", read_committed=True)(connection)
+
+    return act
+
+
+def test_a_librarys_exclusive_transaction_waits_only_for_its_rows():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 3.0)
+        waiter = cluster.begin(cluster.third, exclusive(cluster, LOCK_FIRST, FIRST))
+        cluster.let_pass(0.1)
+        for act in (exclusive(cluster, SECOND), atomic(cluster, THIRD)):
+            assert cluster.do(cluster.first, act).seconds < 0.1
+        assert results(cluster, holder, waiter) == [[101], [101, 102]]
+
+
+def test_a_librarys_idle_exclusive_transaction_lets_others_pass_and_keeps_its_rows_and_ids():
+    with scripted() as cluster:
+        creates = [CREATE, "INSERT INTO created (name) SELECT 2"]
+        holder = cluster.begin(cluster.second, exclusive(cluster, LOCK_FIRST, *creates, 4.0, FIRST))
+        cluster.let_pass(0.1)
+        assert cluster.do(cluster.first, alone(SECOND)).seconds < 1.1
+        others = [cluster.begin(cluster.third, alone(sql)) for sql in (FIRST, CREATE.replace("(1)", "(3)"))]
+        assert results(cluster, holder, *others) == [[100, 1, 101], [102], [3]]
+
+
+@pytest.mark.parametrize(("pause", "conflicts"), [(0.8, False), (2.0, True)])
+def test_a_librarys_exclusive_transaction_never_commits_on_an_outdated_read(pause, conflicts):
+    with scripted() as cluster:
+        library = cluster.begin(cluster.second, exclusive(cluster, "SELECT n FROM counter", pause, FIRST))
+        cluster.let_pass(0.1)
+        cluster.do(cluster.third, alone(COUNT))
+        assert isinstance(cluster.end(library).result, TransactionConflict) == conflicts
 
 
 def test_a_restore_frees_all_rows():

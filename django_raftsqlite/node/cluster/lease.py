@@ -25,6 +25,13 @@ The limit applies only while other nodes wait for the lease.
 ASK_AGAIN_SECONDS = 0.003
 GRACE_SECONDS = 1.0
 """The time that a transaction's process gets to step aside, after which the turn is revoked."""
+LOCKING_GRACE_SECONDS = 3.5
+"""The same for a transaction whose row locks would be lost with the turn. They must survive a stall of 3 s."""
+PUBLISH_AFTER_SECONDS = 0.5
+"""The idle time after which a transaction publishes its row locks even if nobody waits, so as to outlive the host.
+
+The time is no shorter than a watcher's poll, which therefore need not be woken for it.
+"""
 PINNING_FACTOR = 20
 """How many times as long as its statements ran a transaction may take to write its ids into them."""
 
@@ -138,6 +145,11 @@ class Turn(Latch[int | TurnDenied]):
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
         return max(self.allowance.step_aside, 2 * self.replay)
+
+    @property
+    def publishes_at(self) -> float:
+        """The time at which the transaction, if it stays idle, should step aside even though nobody waits."""
+        return self.used + max(self.pause, PUBLISH_AFTER_SECONDS) if self.author.takes_locks else inf
 
     @property
     def state(self) -> str:
@@ -347,14 +359,15 @@ class LeaseQueue:
             self._watchers[watcher] = changed, end
             try:
                 while (now := monotonic()) < end:
-                    turn, due = self._blocking_holder(), inf
+                    turn, due = self._holder, inf
                     if turn is not None and turn.author.watcher == watcher:
+                        blocks = self._blocking_holder() is turn
                         working = turn.busy or not turn.ran or turn.steps_aside
                         again = (now if working else turn.step_aside_requested_at) + ASK_AGAIN_SECONDS
-                        due = max(self._due(turn), again)
+                        due = max(self._due(turn) if blocks else turn.publishes_at, again)
                         if due <= now:
                             turn.step_aside_requested_at = now
-                            turn.urgency = Urgency.NOW if self._limit(turn) <= now else Urgency.IF_SAFE
+                            turn.urgency = Urgency.NOW if blocks and self._limit(turn) <= now else Urgency.IF_SAFE
                             return turn.author.transaction
                     changed.wait(min(due, end) - now)
                 return ""
@@ -371,7 +384,8 @@ class LeaseQueue:
         """Return whether an idle holder's time is over, and its process has failed to step aside."""
         if not turn.author.watcher:
             return now >= self._limit(turn)
-        grace = GRACE_SECONDS + (PINNING_FACTOR * turn.replay if turn.steps_aside else 0.0)
+        grace = LOCKING_GRACE_SECONDS if turn.author.takes_locks and turn.ran else GRACE_SECONDS
+        grace += PINNING_FACTOR * turn.replay if turn.steps_aside else 0.0
         return now >= max(self._limit(turn), max(self._due(turn), turn.used, turn.wanted_since) + grace)
 
     def _limit(self, turn: Turn) -> float:

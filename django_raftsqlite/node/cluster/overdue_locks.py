@@ -41,8 +41,13 @@ class OverdueLocks:
         self._checked_at = now
         # A renewal changes `until`, so a renewed claim is a new key and gets a new timer.
         self._seen = {claim: self._seen.get(claim, now) for claim in self._applied().claims()} if counting else {}
-        overdue = any(now - since > claim.lease / 1000 * locks.OVERDUE_SHARE for claim, since in self._seen.items())
+        overdue = any(now - since > _overdue_after(claim) for claim, since in self._seen.items())
         if not overdue or behind or now - self._ticked < ENTRY_SHARE * step:
             return False
         self._ticked = now
         return True
+
+
+def _overdue_after(claim: locks.Claim) -> float:
+    """Return the seconds after which a claim's renewal is overdue. Row locks are renewed more often than others."""
+    return (locks.MAX_STEP_MS if claim.name.startswith(locks.INTERNAL) else claim.lease * locks.OVERDUE_SHARE) / 1000

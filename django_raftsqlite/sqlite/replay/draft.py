@@ -103,7 +103,8 @@ class Draft:
 
     def change_row_claim(self, connection: apsw.Connection, change: RowClaimChange) -> None:
         """Take, renew or release a claim on row locks, after the transaction that carries ``change`` has run."""
-        self.locks.decide(claim_request(LockAction.TAKE if change.keep else LockAction.RELEASE, change.transaction))
+        action = LockAction.TAKE if change.keep else LockAction.RELEASE
+        self.locks.decide(claim_request(action, change.transaction, self.state.protocol))
         self.holders = read_holders(connection)
 
     def free_rows(self, connection: apsw.Connection) -> None:

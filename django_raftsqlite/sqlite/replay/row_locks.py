@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from ...common.protocols import LONGER_ROW_LOCKS_SINCE, NEWEST
 from ..entry import RowLock, pack, unpack
 from ..text import DML, names, target_table, tokens, traits
 from .locks import INTERNAL, LockAction, LockRequest, Locks
@@ -32,8 +33,10 @@ EVERYTHING = RowLock("", WHOLE, LOCKED)
 
 MAX_KEYS = 1000
 """The most rows and unique values of a table that are locked one by one. Above that, the table is locked."""
-LEASE_MS = 3000
-"""The time for which row locks outlast their last renewal."""
+LEASE_MS = 3750
+"""The time for which row locks outlast their publication or last renewal. This is a rule of replay."""
+FIRST_LEASE_MS = 3000
+"""The same for a publication under protocol 5."""
 
 PUBLISH = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('rows ' || ?, ?)"
 IS_PUBLISHED = "SELECT count(*) FROM _raftsqlite_meta WHERE key = 'rows ' || ?"
@@ -155,9 +158,10 @@ def describe(holders: Holders, transaction: str) -> str:
     return f"transaction {transaction} (node {holder.node}, process {holder.process}: {holder.statement})"
 
 
-def claim_request(action: LockAction, transaction: str) -> LockRequest:
+def claim_request(action: LockAction, transaction: str, protocol: int = NEWEST) -> LockRequest:
     """Return the request that takes, renews or releases the named lock on which a transaction's row locks depend."""
-    return LockRequest(action, INTERNAL + transaction, bytes(16), LEASE_MS)
+    lease = LEASE_MS if protocol >= LONGER_ROW_LOCKS_SINCE else FIRST_LEASE_MS
+    return LockRequest(action, INTERNAL + transaction, bytes(16), lease)
 
 
 def read_holders(connection: apsw.Connection) -> dict[str, Holder]:

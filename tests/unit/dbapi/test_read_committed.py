@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 
 import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import row_claim, transaction
+from django_raftsqlite.dbapi import read_committed, row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.exceptions import (
@@ -411,6 +411,19 @@ def test_queued_batches_wait_in_their_order(site):
     holder.commit()
     sent.result()
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(12,)]
+
+
+@pytest.mark.parametrize("pending", [False, True])
+def test_a_lost_turn_compares_a_read_only_if_it_saw_a_commit_that_was_under_way(site, monkeypatch, pending):
+    holder = site.begin(FIRST)
+    if pending:
+        monkeypatch.setattr(read_committed, "read_base", lambda _: None)
+    with holder.lock:  # which keeps the transaction from stepping aside
+        holder.execute("SELECT n FROM item").fetchall()
+        holder.transaction.session.rollback()
+        site.rows(SECOND)
+        with pytest.raises(TransactionConflict) if pending else nullcontext():
+            holder.commit()
 
 
 def test_a_transaction_that_has_lost_its_locks_conflicts_even_if_its_rows_are_unchanged(site):
