@@ -7,11 +7,13 @@ run with one worker and without the reloader.
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import permutations
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -39,6 +41,8 @@ from django.contrib.auth.models import User
 from django.http import HttpResponse
 
 urlpatterns += [path("", lambda request: HttpResponse(User.objects.values_list("username", flat=True)))]
+urlpatterns += [path("name/", lambda request: HttpResponse(User.objects.get().first_name))]
+urlpatterns += [path("name/<name>", lambda request, name: HttpResponse(User.objects.update(first_name=name)))]
 """
 
 
@@ -102,7 +106,18 @@ def test_one_node_serves_and_a_cron_job_attaches(site: Path) -> None:
         run(site, "manage.py", *job[job.index("/usr/local/bin/shop-manage") + 1 :])
 
 
-def test_three_nodes_have_the_user(site: Path) -> None:
+def get(port: int, path: str) -> str:
+    with urlopen(f"http://127.0.0.1:{port}/{path}", timeout=TIMEOUT_SECONDS) as answer:
+        return str(answer.read().decode())
+
+
+@pytest.mark.parametrize("more", ["", blocks("postgresql.md", "python")[0]], ids=["recipe", "postgresql"])
+def test_on_three_nodes_a_visitor_without_cookies_reads_each_write_at_once(
+    site: Path, tmp_path: Path, more: str
+) -> None:
+    site = Path(shutil.copytree(site, tmp_path / "site1", ignore=shutil.ignore_patterns("db.sqlite3*")))
+    with (site / "site1" / "settings.py").open("a") as file:
+        file.write(more)
     first = free_range(6)
     with running(
         site, *QUICKSTART["runcluster"], "--noreload", "--port", str(first), "--raft-port", str(first + 3)
@@ -110,6 +125,9 @@ def test_three_nodes_have_the_user(site: Path) -> None:
         cluster.wait_for("Superuser created")
         for port in range(first, first + 3):
             wait_for_the_user(port)
+        for number, (writer, reader) in enumerate([*permutations(range(first, first + 3), 2)] * 10):
+            assert get(writer, f"name/{number}") == "1"
+            assert get(reader, "name/") == str(number)
         assert cluster.end(signal.SIGINT) == 0
 
 

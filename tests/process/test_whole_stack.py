@@ -226,7 +226,7 @@ def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> No
     """From an empty directory to the load balancer."""
     sections = ("The project", "The machines", "The load balancer")
     assert sum(len(script.splitlines()) for each in sections for script in blocks(TUTORIAL, each)) <= 10
-    assert len([line for line in blocks(TUTORIAL, "The project", "python")[0].splitlines() if line]) <= 15
+    assert len([line for line in "".join(blocks(TUTORIAL, "The project", "python")[:2]).splitlines() if line]) <= 15
 
 
 @pytest.mark.timeout(1800)

@@ -173,11 +173,16 @@ def test_a_site_with_foreign_keys_full_text_search_and_generated_columns_moves_o
             assert tables == []
 
 
-def test_the_settings_for_somebody_elses_application_are_valid_whatever_it_had(tmp_path: Path) -> None:
-    (block,) = (each for each in blocks("moving.md", "python") if "isolation_level" in each)
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db.sqlite3"}
-    names = {"DATABASES": {"default": database}, "INSTALLED_APPS": ("theirs",)}
-    exec(block, names)
+def test_the_settings_for_a_site_from_postgresql_are_valid_whatever_it_had(tmp_path: Path) -> None:
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": "db", "ATOMIC_REQUESTS": True}
+    database |= {"USER": "shop", "PASSWORD": "secret", "PORT": 5432, "OPTIONS": {"sslmode": "require"}}
+    names = {
+        "BASE_DIR": tmp_path,
+        "DATABASES": {"default": database},
+        "INSTALLED_APPS": ("theirs",),
+        "MIDDLEWARE": (),
+    }
+    exec("".join(blocks("moving.md", "python")[:2]), names)
     found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
-    assert found.read_committed and found.reads.level in {"request", "leader"}
+    assert found.read_committed and found.reads.level == "current" and database["ATOMIC_REQUESTS"]
     assert names["INSTALLED_APPS"] == ["django_raftsqlite", "theirs"]

@@ -7,6 +7,8 @@ import io
 import json
 import re
 import sqlite3
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -38,7 +40,7 @@ from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read, write
-from tests.support.pages import blocks, commands
+from tests.support.pages import DOCS, blocks, commands
 
 
 def run(page: str, names: dict[str, Any]) -> int:
@@ -149,7 +151,7 @@ def below(folder: Path, value: Any) -> Any:
 def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They are only read: no node is opened at the page's addresses."""
     monkeypatch.setenv("RAFT_SECRET", "a secret that is long enough")
-    names: dict[str, Any] = {"BASE_DIR": Path("/srv")}
+    names: dict[str, Any] = {"BASE_DIR": Path("/srv"), "DATABASES": {"default": {}} if page == "moving.md" else {}}
     run(page, names)
     entries = [each if "OPTIONS" in each else {"OPTIONS": each} for each in names.get("entries", [])]
     examples = [*names.get("DATABASES", {}).values(), *entries]
@@ -172,10 +174,45 @@ def test_the_settings_of_a_page_are_accepted(page: str, tmp_path: Path, monkeypa
 @pytest.mark.usefixtures("database")
 def test_the_readme(tmp_path: Path) -> None:
     names: dict[str, Any] = {"BASE_DIR": tmp_path, "Product": Product, "transaction": transaction}
+    names["DATABASES"] = {"default": {}}
     names["pk"] = Product.objects.create(price=1, stock=7).pk
     run("../README.md", names)
     assert Product.objects.get(pk=names["pk"]).stock == 6
     assert find_problems("default", names["DATABASES"]["default"]) == []
+
+
+PATH = ["../README.md", "quickstart.md", "whole-stack.md", "moving.md"]
+"""The pages that a newcomer reads."""
+
+
+def test_a_newcomer_meets_one_recipe_and_one_more_line_for_postgresql() -> None:
+    assert len({blocks(page, "python")[0] for page in PATH}) == 1
+    (line,) = {
+        blocks("../README.md", "python")[1],
+        blocks("moving.md", "python")[1],
+        blocks("postgresql.md", "python")[0],
+    }
+    assert len(line.splitlines()) == 1
+
+
+def test_the_demo_has_the_settings_of_the_recipe(tmp_path: Path) -> None:
+    recipe: dict[str, Any] = {
+        "BASE_DIR": tmp_path,
+        "DATABASES": {"default": {}},
+        "INSTALLED_APPS": [],
+        "MIDDLEWARE": [],
+    }
+    exec(blocks("quickstart.md", "python")[0], recipe)
+    program = "from demo.settings import *; print([DATABASES['default']['OPTIONS'], INSTALLED_APPS + MIDDLEWARE])"
+    printed = subprocess.check_output(
+        [sys.executable, "-c", program],
+        cwd=DOCS.parent / "testproject",
+        env={"TESTPROJECT_DATA": tmp_path},
+        text=True,
+    )
+    options, installed = ast.literal_eval(printed)
+    assert options == recipe["DATABASES"]["default"]["OPTIONS"]
+    assert {*recipe["INSTALLED_APPS"], *recipe["MIDDLEWARE"]} <= set(installed)
 
 
 def test_the_faq_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:
