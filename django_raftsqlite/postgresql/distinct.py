@@ -6,9 +6,9 @@ from typing import Any
 
 from django.db import NotSupportedError, ProgrammingError
 from django.db.models.constants import LOOKUP_SEP
-from django.db.models.expressions import ColPairs
+from django.db.models.expressions import Col, ColPairs
 
-from .expressions.sql import call, fill, ordinary
+from .expressions.sql import call, fill, is_condition, ordinary
 from .translations import Sql
 
 
@@ -42,7 +42,10 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
             sql, params = compiler.compile(copy)
             value = compiler.ordering_parts.search(sql)[1]
             found.append(
-                ((f"({value})" if getattr(each, "conditional", False) else value, list(params)), sql[len(value) :])
+                (
+                    (f"({value})" if is_condition(each) and type(each) is not Col else value, list(params)),
+                    sql[len(value) :],
+                )
             )
     return found
 

@@ -11,14 +11,13 @@ from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
-from django.db.models.functions.datetime import TruncBase
 
 from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
 from .expressions import types
 from .expressions.casts import as_text
-from .expressions.sql import Rewritten, fill, ordinary
+from .expressions.sql import Rewritten, fill, is_condition, ordinary
 from .functions.decimals import from_sqlite
 
 
@@ -76,10 +75,10 @@ class DatabaseOperations(PlainOperations):
 
     def get_db_converters(self, expression):
         """Return the converters for the type that PostgreSQL would send, whatever type the expression declares."""
-        if type(expression) is Col or isinstance(expression, TruncBase):
+        if type(expression) is Col:
             return super().get_db_converters(expression)
         found = types.type_of(expression)
-        if found.kind in {*types.NUMBERS, *types.MOMENTS} and not getattr(expression, "conditional", False):
+        if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
             return self.converters_of(found)
         return super().get_db_converters(expression)
 

@@ -153,32 +153,29 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
     return fill("CAST({0} AS TEXT)" if length is None else f"substr({{0}}, 1, {length:d})", sql)
 
 
+def as_address(node: Any, compiler: Any) -> Sql:
+    """Return a text that compares as an IP address does."""
+    return fill("{0} COLLATE pg1_inet", ordinary(node, compiler))
+
+
 @translates(*types.CHOOSING)
 def _choice(node: Any, compiler: Any) -> Sql:
     """Convert all branches to their common type."""
     target = types.common_type(map(type_of, types.branches(node)))
     copy = types.with_branches(node, partial(coerced, target=target))
-    if isinstance(node, functions.Greatest | functions.Least):
-        return _extreme(copy, compiler, target)
     if target.kind == "inet" and isinstance(node, models.Max | models.Min):
-        copy = types.with_branches(node, lambda each: Rewritten(each, address_key))
-        return fill("pg1_text('inet key', {0})", by_django(copy, compiler))
-    return by_django(copy, compiler)
-
-
-def address_key(node: Any, compiler: Any) -> Sql:
-    """Return a value that sorts as an IP address does on PostgreSQL."""
-    return fill("pg1_parse('inet key', {0})", ordinary(node, compiler))
-
-
-def _extreme(node: Any, compiler: Any, target: Type) -> Sql:
-    """Return Greatest or Least, which skip NULL. SQLite sorts minus infinity first, and a blob last."""
+        copy = types.with_branches(copy, lambda each: Rewritten(each, as_address))
+    if not isinstance(node, functions.Greatest | functions.Least):
+        return by_django(copy, compiler)
+    # These two skip NULL, so NULL becomes a value that never wins.
+    # SQLite sorts minus infinity first, and a blob last.
     greatest = isinstance(node, functions.Greatest)
-    write = address_key if target.kind == "inet" else ordinary
-    parts = [argument(each, compiler, write) for each in node.source_expressions]
-    if target.kind in {"float", "binary", "inet", "other"}:
-        found = call("pg1_extreme", (str(int(greatest)), []), *parts)
-        return fill("pg1_text('inet key', {0})", found) if target.kind == "inet" else found
+    parts = [
+        argument(each, compiler, as_address if target.kind == "inet" else ordinary)
+        for each in copy.source_expressions
+    ]
+    if target.kind in {"float", "binary", "other"}:
+        return call("pg1_extreme", (str(int(greatest)), []), *parts)
     function, neutral = ("max", "-9e999") if greatest else ("min", "x''")
     return fill(
         f"nullif({{0}}, {neutral})", call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in parts))

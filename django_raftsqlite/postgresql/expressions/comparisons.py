@@ -12,7 +12,7 @@ from django.db.models.sql.constants import LOUTER
 
 from ..translations import Sql, translates
 from . import types
-from .casts import address_key, coerced
+from .casts import as_address, coerced
 from .sql import Rewritten, by_django, fill, ordinary
 from .types import MOMENTS, Type, type_of
 
@@ -27,11 +27,9 @@ def _without_midnight(node: Any, compiler: Any) -> Sql:
     return fill("replace({0}, ' 00:00:00', '')", ordinary(node, compiler))
 
 
-def _operand(node: Any, lhs: Type, *, ordered: bool) -> Any:
+def _operand(node: Any, lhs: Type) -> Any:
     """Return the right side of a comparison in the form of the left side."""
     kind = type_of(node).kind
-    if lhs.kind == "inet" and ordered:
-        return Rewritten(node, address_key)
     if lhs.kind == "date" and kind in MOMENTS[1:]:
         return Rewritten(node, _without_midnight)
     return coerced(node, lhs)
@@ -47,7 +45,11 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     lhs, field = type_of(node.lhs), types.declared_field(node.lhs)
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
-    if direct and not (lhs.kind == "inet" and ordered):
+    if lhs.kind == "inet" and ordered:
+        copy = node.copy()
+        copy.lhs = Rewritten(node.lhs, as_address)
+        return by_django(copy, compiler)
+    if direct:
         declared = types.type_of_field(field).kind
         if lhs.kind not in MOMENTS or (lhs.kind == "date") == (declared == "date"):
             return None
@@ -56,13 +58,11 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         return _in_subquery(copy, compiler, lhs)
     values = (node.rhs if direct else node.rhs.get_source_expressions()) if many else [node.rhs]
     values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
-    if lhs.kind == "inet" and ordered:
-        copy.lhs = Rewritten(node.lhs, address_key)
-    elif not direct:
+    if not direct:
         target = types.common_type([lhs, *map(type_of, values)])
         if lhs == types.UNKNOWN or (lhs.kind == "numeric" and target.kind == "float" and type(node.lhs) is not Col):
             copy.lhs, lhs = coerced(node.lhs, target), target
-    changed = [_operand(each, lhs, ordered=ordered) for each in values]
+    changed = [_operand(each, lhs) for each in values]
     if copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
         return None
     copy.rhs = ExpressionList(*changed) if many else changed[0]
@@ -133,9 +133,9 @@ def _order(node: Any, compiler: Any) -> Sql | None:
     """Sort NULL as the greatest value. The clause is left out where it cannot matter, since it may cost an index."""
     if not compiler.query.alias_cols or isinstance(node.expression, ColPairs):
         return None  # an index cannot say where NULL goes
-    copy, source = node.copy(), getattr(node.expression, "source", node.expression)
+    copy = node.copy()
     if not (node.nulls_first or node.nulls_last) and _may_be_null(node.expression, compiler.query):
         copy.nulls_first, copy.nulls_last = (True, None) if node.descending else (None, True)
-    if type_of(source).kind == "inet" and not compiler.query.combinator:
-        copy.expression = Rewritten(source if hasattr(node.expression, "ordinal") else node.expression, address_key)
+    if type_of(node.expression).kind == "inet":
+        copy.expression = Rewritten(node.expression, as_address)
     return by_django(copy, compiler)

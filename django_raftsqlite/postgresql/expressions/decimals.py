@@ -42,8 +42,10 @@ _AGGREGATES: Final = (models.Sum, models.Avg, models.StdDev, models.Variance)
 def is_computed(node: Any) -> bool:
     """Return whether a node is a `numeric` whose number form may lack some of its digits or places."""
     found = type_of(node)
-    if found.kind != "numeric" or rule_for(_EXACT_FORMS, node) is None:
+    if found.kind != "numeric" or rule_for(EXACT_FORMS, node) is None:
         return False
+    if isinstance(node, functions.Extract):
+        return str(node.lookup_name).lower() == "epoch"
     if isinstance(node, Query):
         return not node.combinator and is_computed(*types.selected(node))
     if isinstance(node, types.CHOOSING):
@@ -55,7 +57,7 @@ def is_computed(node: Any) -> bool:
 def exact(node: Any, compiler: Any) -> Sql:
     """Return the exact form of a `numeric`. An integer is its own exact form."""
     if is_computed(node):
-        write: Writer = rule_for(_EXACT_FORMS, node)
+        write: Writer = rule_for(EXACT_FORMS, node)
         return write(node, compiler)
     found, sql = type_of(node), ordinary(node, compiler)
     if found.kind != "numeric":
@@ -98,7 +100,11 @@ def _window(node: Any, compiler: Any) -> Sql | None:
         return call("pg1_number", _exact_window(node, compiler))
     if isinstance(source, models.Avg) and type_of(source) == types.DURATION:
         return None
-    found: Sql = node.as_sql(compiler, compiler.connection)  # as_sqlite() would change the node's type
+    copy = node.copy()
+    if isinstance(types.declared_field(source), models.DecimalField):
+        copy.source_expression = source.copy()
+        copy.source_expression.output_field = models.FloatField()  # or Django puts a CAST before OVER
+    found: Sql = copy.as_sql(compiler, compiler.connection)
     return found
 
 
@@ -308,7 +314,7 @@ def _exact_function(node: Any, compiler: Any) -> Sql:
     return call(f"pg1_decimal_{rule_for(_FUNCTIONS, node)}", *parts)
 
 
-_EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
+EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
     **dict.fromkeys(types.WRAPPED, lambda node, compiler: exact(rule_for(types.WRAPPED, node)(node), compiler)),
     **dict.fromkeys(types.CHOOSING, _exact_choice),
     **dict.fromkeys(_FUNCTIONS, _exact_function),
@@ -320,3 +326,4 @@ _EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
     Query: _exact_subquery,
     Ref: _exact_reference,
 }
+"""For each class of node that may be computed, the function that writes its exact form."""

@@ -10,7 +10,6 @@ from typing import Any, Final
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
 from django.db.models.expressions import Col, CombinedExpression, Ref
-from django.db.models.sql.where import WhereNode
 
 from ..translations import Sql
 from .types import declared_field
@@ -25,7 +24,12 @@ _MAX_REPEATED: Final = 400
 def ordinary(node: Any, compiler: Any) -> Sql:
     """Return a node's SQL, in parentheses if the node is a condition."""
     sql, params = compiler.compile(node)
-    return f"({sql})" if getattr(node, "conditional", False) or isinstance(node, WhereNode) else sql, params
+    return f"({sql})" if type(node) is not Col and is_condition(node) else sql, params
+
+
+def is_condition(node: Any) -> bool:
+    """Return whether a node declares a boolean result."""
+    return isinstance(declared_field(node), models.BooleanField)
 
 
 def argument(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:

@@ -120,3 +120,11 @@ def _concatenation(node: Any, compiler: Any) -> Sql:
     copy = node.copy()
     copy.source_expressions = [Rewritten(each, as_text, models.TextField()) for each in node.source_expressions]
     return by_django(copy, compiler)
+
+
+@translates(functions.Collate)
+def _collation(node: Any, compiler: Any) -> Sql | None:
+    """Map PostgreSQL's collations that sort by code point to SQLite's."""
+    if node.collation not in {"C", "POSIX", "ucs_basic", "default"}:
+        return None
+    return fill("{0} COLLATE BINARY", argument(node.source_expressions[0], compiler))

@@ -13,7 +13,8 @@ from ..functions.times import DAY
 from ..translations import Sql, translates
 from . import types
 from .casts import as_float, is_difference
-from .sql import Rewritten, argument, by_django, call, fill, ordinary, refusal
+from .decimals import EXACT_FORMS
+from .sql import Rewritten, by_django, call, fill, ordinary, refusal
 from .types import DURATION, MOMENTS, type_of
 
 _NOW: Final = (
@@ -69,43 +70,60 @@ def _mean_duration(node: Any, compiler: Any) -> Sql | None:
     return fill("pg1_integer({0}, 64)", copy.as_sql(compiler, compiler.connection))
 
 
-def _in_zone(node: Any, compiler: Any, source: Any) -> Sql:
-    """Apply AT TIME ZONE to a timestamp without a zone, which takes the timestamp for a time in that zone."""
-    sql, zone = ordinary(source, compiler), node.get_tzname()
-    here = compiler.connection.timezone_name
-    return sql if zone in {None, here} else call("pg1_rezone", sql, ("%s", [zone]), ("%s", [here]))
+def _rezoned(sql: Sql, source: str, target: str) -> Sql:
+    return sql if source == target else call("pg1_rezone", sql, ("%s", [source]), ("%s", [target]))
+
+
+def _local_time(node: Any, compiler: Any) -> Sql | None:
+    """Return the time that PostgreSQL takes apart, if Django's SQL for SQLite would take another one.
+
+    Django writes AT TIME ZONE for whatever declares a datetime. For a timestamp without a zone, such as a date plus a
+    duration, that clause converts in the opposite direction.
+    """
+    here, zone = compiler.connection.timezone_name, node.get_tzname()
+    if zone is None or not (_is_zoned(node) and type_of(node.lhs).kind == "timestamp"):
+        return None
+    return _rezoned(ordinary(node.lhs, compiler), zone, here)
+
+
+def _is_zoned(node: Any) -> bool:
+    casts = isinstance(node, functions.TruncDate | functions.TruncTime)
+    return casts or isinstance(types.declared_field(node.lhs), models.DateTimeField)
 
 
 @translates(functions.Extract, TruncBase)
 def _part(node: Any, compiler: Any) -> Sql | None:
-    source, name = node.lhs, str(node.lookup_name).lower() if isinstance(node, functions.Extract) else None
-    kind = type_of(source).kind
-    if name is not None and name not in {"epoch", *_PARTS}:
-        raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
-    if kind == "duration" and name is not None:
-        sql = ordinary(source, compiler)
-        if name == "epoch":
-            return fill("({0} / 1e6)", sql)
-        return fill(f"pg1_duration_part('{name}', {{0}}, {is_difference(source):d})", sql)
-    declared = types.type_of_field(types.declared_field(source)).kind
-    if kind == "date" and declared == "datetime" and name is None:
-        kind = "timestamp"
+    name = str(node.lookup_name).lower() if isinstance(node, functions.Extract) else None
     if name == "epoch":
-        return _epoch(node, compiler, kind, declared)
-    if (kind, declared) != ("timestamp", "datetime"):
-        return None
+        return fill("({0} / 1e6)", _microseconds(node, compiler))
+    if name is not None and name not in _PARTS:
+        raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
+    if name is not None and type_of(node.lhs) == DURATION:
+        return fill(f"pg1_duration_part('{name}', {{0}}, {is_difference(node.lhs):d})", ordinary(node.lhs, compiler))
     copy = node.copy()
-    copy.tzinfo = compiler.connection.timezone
-    copy.source_expressions = [Rewritten(source, lambda each, _: _in_zone(node, compiler, each))]
-    return by_django(copy, compiler)
+    if (local := _local_time(node, compiler)) is not None:
+        copy.tzinfo = compiler.connection.timezone
+        copy.source_expressions = [Rewritten(node.lhs, lambda *_: local)]
+    sql = by_django(copy, compiler)
+    gives_date = types.type_of_field(node.output_field).kind == "date"
+    return fill("({0} || ' 00:00:00')", sql) if gives_date and type_of(node).kind != "date" else sql
 
 
-def _epoch(node: Any, compiler: Any, kind: str, declared: str) -> Sql:
-    sql = argument(node.lhs, compiler)
+def _microseconds(node: Any, compiler: Any) -> Sql:
+    """Return the epoch of an Extract in microseconds. A time without a zone counts as UTC."""
+    sql, kind, here = ordinary(node.lhs, compiler), type_of(node.lhs).kind, compiler.connection.timezone_name
+    zone = node.get_tzname() if _is_zoned(node) else None
+    if kind == "duration":
+        return sql
     if kind == "time":
         sql = fill("('1970-01-01 ' || {0})", sql)
-    elif declared == "datetime" and (zone := node.get_tzname()) is not None and kind == "datetime":
-        sql = call("pg1_rezone", sql, ("%s", [compiler.connection.timezone_name]), ("%s", [zone]))
-    elif kind != "date" and (declared == "datetime" or kind == "datetime"):
-        sql = call("pg1_rezone", sql, ("%s", [node.get_tzname() or compiler.connection.timezone_name]), ("'UTC'", []))
-    return fill("(pg1_between({0}, '1970-01-01') / 1e6)", sql)
+    elif kind == "datetime":
+        sql = _rezoned(sql, here, zone or "UTC")
+    elif zone is not None:
+        sql = _rezoned(sql, zone, "UTC")
+    return fill("pg1_between({0}, '1970-01-01')", sql)
+
+
+EXACT_FORMS[functions.Extract] = lambda node, compiler: fill(
+    "pg1_decimal_total({0}, 6, NULL)", _microseconds(node, compiler)
+)

@@ -270,10 +270,11 @@ def _mean(node: Any) -> Type | None:
 
 
 def _truncated(node: Any) -> Type | None:
-    """Django truncates in the current time zone, and AT TIME ZONE gives or takes away a timestamp's zone."""
-    if not (settings.USE_TZ and isinstance(node.output_field, models.DateTimeField)):
+    """Even a date is truncated to a datetime. Django's AT TIME ZONE gives a timestamp a zone, or takes it away."""
+    if isinstance(node, functions.TruncDate) or isinstance(node.output_field, models.TimeField):
         return None
-    return TIMESTAMP if type_of(node.lhs).kind == "datetime" else None
+    zoned = settings.USE_TZ and isinstance(declared_field(node.lhs), models.DateTimeField)
+    return TIMESTAMP if type_of(node.lhs).kind == ("datetime" if zoned else "timestamp") else Type("datetime")
 
 
 def _always(found: Type) -> Callable[[Any], Type]:

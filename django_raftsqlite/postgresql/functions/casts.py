@@ -80,15 +80,26 @@ def _uuid(text: str) -> str:
     return text.strip("{}").replace("-", "").lower()
 
 
-def _address_key(text: str) -> bytes:
-    """Return bytes that sort as PostgreSQL's type `inet` does: by family, and then by address."""
-    family = socket.AF_INET6 if ":" in text else socket.AF_INET
-    return (b"6" if ":" in text else b"4") + socket.inet_pton(family, text)
+def _packed(text: str) -> bytes:
+    return socket.inet_pton(socket.AF_INET6 if ":" in text else socket.AF_INET, text)
 
 
 def _address(text: str) -> str:
-    _address_key(text)
+    _packed(text)
     return text
+
+
+def _address_key(text: str) -> tuple[int, bytes]:
+    """Sort as PostgreSQL's type `inet` does: by family, and then by address. Any other text comes last."""
+    try:
+        return len(packed := _packed(text)), packed
+    except (OSError, ValueError):
+        return 99, text.encode()
+
+
+def _compare_addresses(first: str, second: str) -> int:
+    left, right = _address_key(first), _address_key(second)
+    return (left > right) - (left < right)
 
 
 _PARSERS: Final[dict[str, Callable[..., Any]]] = {
@@ -102,7 +113,6 @@ _PARSERS: Final[dict[str, Callable[..., Any]]] = {
     "time": _time,
     "uuid": _uuid,
     "inet": _address,
-    "inet key": _address_key,
 }
 
 
@@ -114,7 +124,7 @@ def parse(kind: str, text: Any, *zone: str) -> Any:
         return _PARSERS[kind](str(text), *zone)
     except (ValueError, OverflowError, OSError):
         only = " (only ISO 8601 is understood)" if kind in {"date", "datetime", "time"} else ""
-        raise DataError(f"invalid input syntax for type {kind.split(maxsplit=1)[0]}: {text!r:.80}{only}") from None
+        raise DataError(f"invalid input syntax for type {kind}: {text!r:.80}{only}") from None
 
 
 def _float_text(value: float) -> str:
@@ -139,7 +149,6 @@ def _datetime_text(text: str, zone: str) -> str:
 _WRITERS: Final[dict[str, Callable[..., str]]] = {
     "float": _float_text,
     "datetime": _datetime_text,
-    "inet key": lambda key: socket.inet_ntop(socket.AF_INET6 if key[:1] == b"6" else socket.AF_INET, key[1:]),
     "timestamp": _without_zeros,
     "time": _without_zeros,
     "uuid": lambda text: f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}",
@@ -163,3 +172,4 @@ def register(registry: FunctionRegistry) -> None:
     create("pg1_parse", -1, parse)
     create("pg1_text", -1, lambda kind, value, *zone: None if value is None else _WRITERS[kind](value, *zone))
     create("pg1_varchar", 2, limited)
+    registry.create_collation("pg1_inet", _compare_addresses)

@@ -69,7 +69,7 @@ def _scale(duration: int | None, symbol: str, factor: Any) -> int | None:
         raise DataError("division by zero")
     days, rest = (part * float(factor) if symbol == "*" else part / float(factor) for part in divmod(duration, DAY))
     if not (abs(days) < 1e8 and abs(rest) < 9e18):
-        raise DataError("interval out of range")
+        raise DataError("a duration of more than 270,000 years is not supported, because SQLite has 64 bits for it")
     seconds = round((days - math.trunc(days)) * 86_400 * SECOND) / SECOND
     return math.trunc(days) * DAY + round(rest + seconds * SECOND)
 
