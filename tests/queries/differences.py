@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import cached_property
 from typing import Any
 
@@ -76,9 +78,29 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
     return without_digits or isinstance(error, ProgrammingError | NotSupportedError)
 
 
+@listed("Values that SQLite cannot hold")
+def _beyond_sqlite(difference: Difference) -> bool:
+    error = difference.seen.error
+    return isinstance(error, DataError) and ", because SQLite " in str(error)
+
+
+@listed("Slips in Django's SQL for PostgreSQL")
+def _slips(difference: Difference) -> bool:
+    """Django writes the day of the week as `EXTRACT(...) + 1` without parentheses, and selects 0 for a false condition."""
+    for each in difference.tree.walk():
+        if each.code.startswith("ExtractWeekDay(") and re.search(
+            rf"[-*/%&|^] {re.escape(each.code)}|{re.escape(each.code)} [*/%^]|(Cast|Concat)\(.*{re.escape(each.code)}",
+            difference.tree.code,
+        ):
+            return True
+    return difference.differs_only(lambda left, right: left == 0 and type(left) is int and right is False)
+
+
 @listed("The last digits of a float")
 def _last_digits(difference: Difference) -> bool:
     def close(left: Any, right: Any) -> bool:
+        if type(left) is type(right) is timedelta and re.search(r"Avg\(|[*/] ", difference.tree.code):
+            return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
         return type(left) is type(right) is float and math.isclose(left, right, rel_tol=1e-13)
 
     return difference.differs_only(close)

@@ -22,7 +22,7 @@ from django.db.models.sql import Query
 from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, translates
 from . import types
-from .sql import Rewritten, Writer, argument, call, fill, ordinary
+from .sql import Rewritten, Writer, argument, call, fill, ordinary, over
 from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
@@ -100,12 +100,7 @@ def _window(node: Any, compiler: Any) -> Sql | None:
         return call("pg1_number", _exact_window(node, compiler))
     if isinstance(source, models.Avg) and type_of(source) == types.DURATION:
         return None
-    copy = node.copy()
-    if isinstance(types.declared_field(source), models.DecimalField):
-        copy.source_expression = source.copy()
-        copy.source_expression.output_field = models.FloatField()  # or Django puts a CAST before OVER
-    found: Sql = copy.as_sql(compiler, compiler.connection)
-    return found
+    return over(node, compiler, lambda each, compiler: compiler.compile(each))
 
 
 @translates(Ref)
@@ -252,10 +247,7 @@ def _exact_aggregate(node: Any, compiler: Any) -> Sql:
 
 
 def _exact_window(node: Any, compiler: Any) -> Sql:
-    copy, source = node.copy(), node.source_expression
-    copy.source_expression = Rewritten(source, _in_python if isinstance(source, _AGGREGATES) else exact)
-    found: Sql = copy.as_sql(compiler, compiler.connection)
-    return found
+    return over(node, compiler, _in_python if isinstance(node.source_expression, _AGGREGATES) else exact)
 
 
 def _exact_choice(node: Any, compiler: Any) -> Sql:

@@ -17,6 +17,7 @@ from .types import declared_field
 Writer = Callable[[Any, Any], Sql]
 """A function that returns the SQL of a node, given the node and a compiler."""
 
+_SKIP_NULL: Any = (models.Avg, models.Count, models.Max, models.Min, models.Sum, models.StdDev, models.Variance)
 _MAX_REPEATED: Final = 400
 """The most characters of SQL that may be written twice. The limit keeps nested expressions from doubling forever."""
 
@@ -76,6 +77,21 @@ def _is_simple(node: Any) -> bool:
 def by_django(node: Any, compiler: Any) -> Sql:
     """Return the SQL that Django writes for a node. The node's children are translated as usual."""
     found: Sql = getattr(node, "as_sqlite", node.as_sql)(compiler, compiler.connection)
+    return found
+
+
+def over(window: Any, compiler: Any, write: Writer) -> Sql:
+    """Return a Window, with ``write`` for the function before OVER."""
+    copy, source = window.copy(), window.source_expression.copy()
+    if isinstance(declared_field(source), models.DecimalField):
+        source.output_field = models.FloatField()  # or Django puts a CAST between the function and OVER
+    if isinstance(source, _SKIP_NULL) and (condition := source.get_source_expressions()[1]) is not None:
+        # With FILTER, SQLite 3.55 leaves rows out of a frame that begins after the current row.
+        value, condition = source.source_expressions[0], getattr(condition, "condition", condition)
+        chosen = models.Case(models.When(condition, then=value), output_field=declared_field(value))
+        source.source_expressions, source.filter = [chosen], None
+    copy.source_expression = Rewritten(source, write)
+    found: Sql = copy.as_sql(compiler, compiler.connection)
     return found
 
 

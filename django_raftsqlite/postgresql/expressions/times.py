@@ -14,7 +14,7 @@ from ..translations import Sql, translates
 from . import types
 from .casts import as_float, is_difference
 from .decimals import EXACT_FORMS
-from .sql import Rewritten, by_django, call, fill, ordinary, refusal
+from .sql import Rewritten, by_django, call, fill, ordinary, over, refusal
 from .types import DURATION, MOMENTS, type_of
 
 _NOW: Final = (
@@ -64,10 +64,8 @@ def _mean_duration(node: Any, compiler: Any) -> Sql | None:
     mean = getattr(node, "source_expression", node)
     if not isinstance(mean, models.Avg) or type_of(mean) != DURATION:
         return None
-    copy = node.copy()
-    if mean is not node:
-        copy.source_expression = Rewritten(mean, by_django)
-    return fill("pg1_integer({0}, 64)", copy.as_sql(compiler, compiler.connection))
+    sql = by_django(node, compiler) if mean is node else over(node, compiler, by_django)
+    return fill("pg1_integer({0}, 64)", sql)
 
 
 def _rezoned(sql: Sql, source: str, target: str) -> Sql:
