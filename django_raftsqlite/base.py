@@ -22,6 +22,7 @@ from django.utils.dateparse import parse_date, parse_datetime, parse_time
 from django.utils.functional import cached_property
 
 from . import dbapi
+from .backups.model_caches import watch_model_caches
 from .client import DatabaseClient
 from .configuration import Configuration, configure
 from .configuration.following import complete
@@ -163,6 +164,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             connection.close()
             raise
         _connected.add(self)
+        watch_model_caches()
         return connection
 
     def prepare_database(self) -> None:

@@ -101,6 +101,8 @@ for line in sys.stdin:
     except Exception:
         print(json.dumps([False, traceback.format_exc()]), flush=True)
 """
+ALONE = "del DATABASES['cache'], DATABASES['files'], CACHES; STORAGES['default'] = STORAGES['backups']\n"
+"""The settings that leave a site with only one database."""
 
 
 def directory(path: Path) -> dict[str, Any]:

@@ -6,12 +6,11 @@ import shutil
 
 import pytest
 
-from .backed_up_site import Site, directory
+from .backed_up_site import ALONE, Site, directory
 
 pytestmark = pytest.mark.timeout(240)
 
 NEXT = "Customer.objects.create().pk"
-ALONE = "del DATABASES['cache'], DATABASES['files'], CACHES; STORAGES['default'] = STORAGES['backups']"
 ARCHIVED = "while node_status()['archive']['behind'] != 0: time.sleep(0.02)"
 
 
