@@ -1,11 +1,10 @@
-"""Copies single rows, and the rows that were deleted with them, from a past state into the live database."""
+"""Reads single rows of a past state, with their relations, and writes them to the live database."""
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +20,13 @@ PAST = "raftsqlite-past"
 """The alias under which the past state is read."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Row:
-    """A past row of one table. ``values`` has the stored value of each column that the table had then."""
+    """A past row of one table. ``values`` has its stored values, and ``live`` those of the same row today, if any."""
 
     model: Any
     values: dict[Any, Any]
+    live: dict[Any, Any] | None = None
 
     @property
     def key(self) -> dict[str, Any]:
@@ -36,132 +36,126 @@ class Row:
     def __str__(self) -> str:
         return f"{self.model._meta.label} {', '.join(map(str, self.key.values()))}"
 
-    def live(self, using: str) -> Row | None:
-        """Return the live row with the same primary key, or None."""
-        return next(iter(_select(using, self.model, list(self.values), self.key)), None)
+    def insert(self, using: str, added: Mapping[tuple[str, str], Any]) -> None:
+        """Insert the stored values, without signals or conversions.
 
-    def insert(self, using: str) -> None:
-        """Insert the stored values, without signals or conversions. Newer columns get their defaults."""
+        A newer column gets its default. That of its field in ``added``, as a migration had it, comes first.
+        """
         connection, values = connections[using], dict(self.values)
         for each in self.model._meta.local_concrete_fields:
+            then = added.get((self.model._meta.label_lower, each.name), each)
             if each.column in values or each.generated or (each.has_db_default() and not each.has_default()):
                 continue
-            default = connection.schema_editor().effective_default(each)  # as in a migration, so auto_now counts
+            if then is not each and then.has_default():  # not a foreign key's method, which needs a loaded model
+                default = each.get_db_prep_save(models.Field.get_default(then), connection)
+            else:
+                default = connection.schema_editor().effective_default(each)  # as in a migration, so auto_now counts
             values[each.column] = (
                 each.get_db_prep_save(each.get_default(), connection) if default is None else default
             )
         with connection.cursor() as cursor:
             cursor.execute(insert_sql(_table(self.model), list(values)), list(values.values()))
 
-    def update(self, using: str) -> None:
-        """Give the live row the stored values."""
-        columns = ", ".join(f"{quoted(each)} = %s" for each in self.values)
+    def update(self, using: str, values: Mapping[str, Any], only_if_null: str | None = None) -> None:
+        """Give the live row these stored values."""
+        columns = ", ".join(f"{quoted(each)} = %s" for each in values)
+        where = where_sql(self.key) + (f" AND {quoted(only_if_null)} IS NULL" if only_if_null else "")
         with connections[using].cursor() as cursor:
-            sql = f"UPDATE {quoted(_table(self.model))} SET {columns}{where_sql(self.key)}"
-            cursor.execute(sql, [*self.values.values(), *self.key.values()])
+            cursor.execute(
+                f"UPDATE {quoted(_table(self.model))} SET {columns}{where}", [*values.values(), *self.key.values()]
+            )
 
 
 def _table(model: Any) -> str:
     return strip_quotes(model._meta.db_table)
 
 
-def _select(using: str, model: Any, columns: Sequence[str], where: dict[str, Any]) -> list[Row]:
+def _select(using: str, model: Any, columns: Sequence[str], where: dict[str, Any]) -> list[dict[str, Any]]:
     with connections[using].cursor() as cursor:
         cursor.execute(select_sql(_table(model), columns) + where_sql(where), list(where.values()))
-        return [Row(model, dict(zip(columns, values, strict=True))) for values in cursor.fetchall()]
+        return [dict(zip(columns, values, strict=True)) for values in cursor.fetchall()]
 
 
-@dataclass(slots=True)
-class Found:
-    """The rows that the live database lacks, and the named rows that have other values there.
-
-    ``nulled`` counts, for each field, the live references to missing rows that ``SET_NULL`` has cleared.
-    """
-
-    missing: list[Row] = field(default_factory=list)
-    changed: list[Row] = field(default_factory=list)
-    nulled: Counter[str] = field(default_factory=Counter)
+def _columns(using: str, model: Any) -> list[str]:
+    with connections[using].cursor() as cursor:
+        cursor.execute("SELECT name FROM pragma_table_info(%s)", [_table(model)])  # without generated columns
+        return [name for (name,) in cursor.fetchall()]
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[Past]:
+def opened(path: Path, using: str) -> Iterator[Past]:
     """Open a SQLite file with Django's own backend, for this thread and without a change of the settings."""
     given = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{path.absolute().as_uri()}?mode=ro"}
     settings: Any = connections.configure_settings({DEFAULT_DB_ALIAS: given})
     connections[PAST] = DatabaseWrapper(settings[DEFAULT_DB_ALIAS], PAST)
     try:
-        yield Past()
+        yield Past(using)
     finally:
         connections[PAST].close()
         del connections[PAST]
 
 
 class Past:
-    """Reads the rows of the open past state. Its tables may be older than the models."""
+    """Reads the rows of the open past state, and looks each up in the live database ``using``.
 
-    def __init__(self) -> None:
-        self._columns: dict[str, set[str]] = {}
+    One row is always the same object. ``dropped`` names the columns of the rows that the live tables lack.
+    """
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._columns: dict[Any, list[str]] = {}
+        self._rows: dict[tuple[Any, ...], Row] = {}
+        self._found: dict[tuple[Any, ...], list[Row]] = {}
+        self.dropped: list[str] = []
 
     def rows(self, model: Any, where: dict[Any, Any]) -> list[Row]:
         """Return the rows of a model's own table whose columns have the stored values in ``where``."""
         model = model._meta.concrete_model
-        columns = self._columns_of(_table(model))
-        fields = [each for each in model._meta.local_concrete_fields if each.column in columns and not each.generated]
-        return _select(PAST, model, [each.column for each in fields], where) if where.keys() <= columns else []
+        if model not in self._columns:
+            then, now = _columns(PAST, model), _columns(self._using, model)
+            self._columns[model] = [each for each in then if each in now]
+            self.dropped += [f"{_table(model)}.{each}" for each in then if each not in now]
+        columns, query = self._columns[model], (model, *where.items())
+        if query not in self._found:
+            found = _select(PAST, model, columns, where) if where.keys() <= {*columns} else []
+            self._found[query] = [self._known(Row(model, values)) for values in found]
+        return self._found[query]
 
-    def _columns_of(self, table: str) -> set[str]:
-        if table not in self._columns:
-            with connections[PAST].cursor() as cursor:
-                cursor.execute("SELECT name FROM pragma_table_xinfo(%s)", [table])
-                self._columns[table] = {name for (name,) in cursor.fetchall()}
-        return self._columns[table]
+    def _known(self, row: Row) -> Row:
+        if (identity := (row.model, *row.key.values())) not in self._rows:
+            ends = {column: value for column, value in row.values.items() if column not in row.key}
+            where = ends if row.model._meta.auto_created else row.key  # a link may have been added again
+            live = _select(self._using, row.model, list(row.values), where)
+            self._rows[identity] = Row(row.model, row.values, live[0] if live else None)
+        return self._rows[identity]
 
-    def compare(self, named: list[Row], using: str) -> Found:
-        """Compare rows with the live database, and follow their foreign keys to the rows that it lacks.
+    def parts(self, row: Row) -> list[Row]:
+        """Return the rows of the same object in the tables of the model's parents and children."""
+        children = self.dependent(row, lambda key: key.remote_field.parent_link)
+        return [other for key, other in (*self.referred(row), *children) if key.remote_field.parent_link]
 
-        Rows that cascade from a named or missing row are followed. A row that is only referred to comes alone.
-        """
-        found = Found()
-        seen: set[tuple[Any, ...]] = set()
-        queue = deque((row, True, True) for row in named)
-        while queue:
-            row, is_named, cascades = queue.popleft()
-            if (identity := (row.model, *row.key.values())) in seen:
-                continue
-            seen.add(identity)
-            live = row.live(using)
-            if live is None:
-                found.missing.append(row)
-            elif not is_named:
-                continue
-            elif live != row:
-                found.changed.append(row)
-            for key, other in self._referred(row):
-                if key.remote_field.parent_link:
-                    queue.appendleft((other, is_named, cascades))
-                else:
-                    queue.append((other, False, False))
-            if cascades:  # first, since a row that is also referred to would lose its own dependents
-                queue.extendleft((other, other in named, True) for _, other in self._dependent(row, "CASCADE"))
-        for row in found.missing:
-            for key, other in self._dependent(row, "SET_NULL"):
-                if other not in found.changed and (live := other.live(using)) and live.values[key.column] is None:
-                    found.nulled[str(key)] += 1
-        return found
-
-    def _referred(self, row: Row) -> Iterator[tuple[Any, Row]]:
+    def referred(self, row: Row) -> Iterator[tuple[Any, Row]]:
+        """Yield each foreign key of a row, with its target."""
         for key in row.model._meta.local_concrete_fields:
             if isinstance(key, models.ForeignKey) and (value := row.values.get(key.column)) is not None:
-                yield from (
-                    (key, other) for other in self.rows(key.target_field.model, {key.target_field.column: value})
-                )
+                for other in self.rows(key.target_field.model, {key.target_field.column: value}):
+                    yield key, other
 
-    def _dependent(self, row: Row, on_delete: str) -> Iterator[tuple[Any, Row]]:
+    def dependent(self, row: Row, wanted: Callable[[Any], bool]) -> Iterator[tuple[Any, Row]]:
+        """Yield each ``wanted`` foreign key to a row, with each row that refers to it by that key."""
         relations: Any = get_candidate_relations_to_delete(row.model._meta)
-        for relation in relations:
-            key = relation.field
-            if not isinstance(key, models.ForeignKey) or key.target_field.model._meta.concrete_model is not row.model:
-                continue  # a reference to a parent model belongs to the parent's row
-            if getattr(relation.on_delete, "__name__", "").endswith(on_delete):
-                where = {key.column: row.values.get(key.target_field.column)}
-                yield from ((key, other) for other in self.rows(relation.related_model, where))
+        for key in (each.field for each in relations if isinstance(each.field, models.ForeignKey)):
+            # A reference to a parent model belongs to the parent's row.
+            if key.target_field.model._meta.concrete_model is row.model and wanted(key):
+                for other in self.rows(key.model, {key.column: row.values.get(key.target_field.column)}):
+                    yield key, other
+
+    def generic(self, row: Row) -> Iterator[Row]:
+        """Yield the rows of a row's generic relations."""
+        meta = row.model._meta
+        for relation in (each for each in meta.private_fields if hasattr(each, "bulk_related_objects")):
+            names = relation.content_type_field_name, relation.object_id_field_name
+            kind, target = map(relation.related_model._meta.get_field, names)
+            key = target.get_db_prep_value(meta.pk.to_python(row.values[meta.pk.column]), connections[self._using])
+            for each in self.rows(kind.related_model, {"app_label": meta.app_label, "model": meta.model_name}):
+                yield from self.rows(kind.model, {kind.column: each.values["id"], target.column: key})

@@ -275,11 +275,11 @@ def forget_archive(connection: apsw.Connection) -> None:
 
 
 def forget_log(connection: apsw.Connection) -> None:
-    """Delete the records of the last abort and of former archives, within the caller's transaction.
+    """Delete the records of the last abort and load, and of former archives, within the caller's transaction.
 
     Those records hold log indexes, which lose their meaning when a new log begins.
     """
-    connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'abort' OR key GLOB 'left *'")
+    connection.execute("DELETE FROM _raftsqlite_meta WHERE key IN ('abort', 'load') OR key GLOB 'left *'")
 
 
 def load_unlogged(connection: apsw.Connection) -> int:

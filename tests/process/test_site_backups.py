@@ -157,14 +157,13 @@ def test_status_names_a_database_that_has_data_and_no_archive(tmp_path, kept):
         assert backed_up(kept) == ["default"]
 
 
-def test_rows_come_back_as_they_were_stored_and_cleared_references_are_counted(tmp_path, kept):
+def test_rows_come_back_as_they_were_stored_and_cleared_references_are_set_again(tmp_path, kept):
     with Site(tmp_path / "site", directory(kept), "INSTALLED_APPS += ['tests.process.copied']") as site:
         site("migrate()", "from tests.process.copied.models import *", "import time", "fill('default')")
         site.raft("backup")
         original, before = site("content('default')"), site("now()")
         site("Thing.objects.filter(pk=2).delete()")
-        assert "not restored: 2 in copied.Thing.favourite" in site.raft(f"rows copied.Proxy 2 --to {before}")
-        site.raft(f"rows copied.Thing 1 3 --to {before} --overwrite")
+        assert "again:\n  copied.Thing.favourite 1, 3" in site.raft(f"rows copied.Proxy 2 --to {before}")
         part = site("Pair.objects.all().delete()", "Part.objects.get().pk")
         site.raft(f'rows copied.Pair ["{part}","2026-01-01"] --to {before}')
         assert (site("content('default')"), site("saved")) == (original, [])

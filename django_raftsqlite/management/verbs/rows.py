@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from posixpath import splitext
@@ -15,17 +15,21 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError, connections, router, transaction
 
 from ...backups.exporting import export
+from ...backups.lost_rows import LostRows
+from ...backups.migrations import migrations_between
 from ...backups.moments import Target, written
 from ...backups.restoring import catch_up
-from ...backups.rows import Found, Past, Row, opened
+from ...backups.rows import PAST, Past, Row, opened
 from ...backups.taking import scratch_folder
+from ...gateway import gateway
 from ...gateway.connections import serializable
+from ...sqlite.replay.restoring import last_load
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name
 from ..arguments import Verbs, add_database
 from ..backup.backups import backup_errors, moment, progress_for
-from ..backup.states import States
+from ..backup.states import State, States
 from ..context import Context
 
 
@@ -40,6 +44,10 @@ def add(verbs: Verbs) -> None:
         "--to", required=True, type=moment, metavar="TIME", help='such as 2026-11-20T14:03:00Z or "10 min ago"'
     )
     parser.add_argument("--overwrite", action="store_true", help="also give rows that still exist their past values")
+    parser.add_argument("--dry-run", action="store_true", help="only show what would come back")
+    parser.add_argument(
+        "--force", action="store_true", help="go on although a migration or a load may have changed what rows mean"
+    )
     add_database(parser, "the model's database")
 
 
@@ -55,13 +63,25 @@ def run(context: Context) -> None:
     if cluster.config.archive is None:
         raise CommandError(f'OPTIONS["archive"] is not set for {cluster.alias}, so it has no past states')
     catch_up(cluster.config, cluster.config.timeout)
-    fetch = States.of(cluster).fetcher(Target(time=time))
+    states = States.of(cluster)
+    fetch = states.fetcher(Target(time=time))
     try:
         with scratch_folder(cluster.config) as folder:
-            export(cluster.config, fetch, folder / "past.sqlite3", progress_for(cluster))
-            with opened(folder / "past.sqlite3") as past:
-                found = past.compare(_named(past, model, keys, time, cluster.alias), cluster.alias)
-        _write(cluster, found, time)
+            state = export(cluster.config, fetch, folder / "past.sqlite3", progress_for(cluster))
+            with opened(folder / "past.sqlite3", cluster.alias) as past:
+                obstacles, added = migrations_between(PAST, cluster.alias)
+                _refuse(cluster, "these migrations lie in between, and may have changed the rows", obstacles)
+                lost = LostRows(past, _named(past, model, keys, time, cluster.alias))
+                _refuse(cluster, "these columns are gone", past.dropped)
+                if _may_repeat_ids(states, state):
+                    targets = {other for row in (*lost.missing, *lost.changed) for _, other in past.referred(row)}
+                    others = _listed(row for row in targets if row.live not in (None, row.values))
+                    _refuse(cluster, "after a load or a rebuild, these may be other rows with the same ids", others)
+        _show(cluster, lost)
+        if cluster.options["dry_run"]:
+            cluster.inform("Nothing was changed, because of --dry-run.")
+        else:
+            _write(cluster, lost, time, added)
     except DatabaseError as error:
         raise CommandError(f"the rows were not brought back: {error}") from error
 
@@ -81,27 +101,79 @@ def _stored_key(model: Any, key: Any, using: str) -> dict[str, Any]:
     return {field.column: field.get_db_prep_value(value, connections[using]) for field, value in parts}
 
 
-def _write(cluster: Context, found: Found, time: datetime) -> None:
-    if found.changed and not cluster.options["overwrite"]:
+def _refuse(cluster: Context, problem: str, names: Sequence[str]) -> None:
+    if names and not cluster.options["force"]:
         raise CommandError(
-            f"nothing was changed: {', '.join(map(str, found.changed))} still exists, with other values. Add "
+            f"nothing was changed: {problem}: {'; '.join(names)}. To read the past yourself, use raft restore --to "
+            "TIME --into FILE. To copy the rows as they were stored, add --force, and try it with --dry-run first"
+        )
+
+
+def _may_repeat_ids(states: States, state: State) -> bool:
+    """Return whether the cluster may have given an id to another row since a past state."""
+    with gateway(states.cluster.alias).reading() as reader:
+        return state.base.archive not in (states.owner.archive, *states.owner.left) or last_load(reader) > state.index
+
+
+def _listed(rows: Iterable[Row], fields: Iterable[tuple[Row, Any]] = ()) -> list[str]:
+    """Return a line for each model, or each field, with the rows' keys."""
+    keys: dict[str, list[str]] = {}
+    for name, row in (*((row.model._meta.label, row) for row in rows), *((str(key), row) for row, key in fields)):
+        keys.setdefault(name, []).append("/".join(map(str, row.key.values())))
+    return [f"{name} {', '.join(each)}" for name, each in keys.items()]
+
+
+def _show(cluster: Context, lost: LostRows) -> None:
+    if lost.changed and not cluster.options["overwrite"]:
+        raise CommandError(
+            f"nothing was changed: {', '.join(map(str, lost.changed))} still exists, with other values. Add "
             "--overwrite to replace them"
         )
-    rows = [*found.missing, *found.changed]
+    needed, warn = {*lost.needed}, cluster.command.stderr.write
+    for say, title, lines in (
+        (cluster.inform, "Rows to bring back", _listed(row for row in lost.missing if row not in needed)),
+        (warn, "Rows to bring back only because others need them", _listed(lost.needed)),
+        (cluster.inform, "Rows to overwrite", _listed(lost.changed)),
+        (cluster.inform, "Cleared references to set again", _listed((), lost.relinked)),
+        (
+            warn,
+            "Rows to leave deleted, since they were not asked for or belong to such a row",
+            _listed(lost.left_out),
+        ),
+        (warn, "References to clear, because their rows stay deleted", _listed((), lost.cleared)),
+        (warn, "References to leave, because they point elsewhere now", _listed((), lost.replaced)),
+    ):
+        if lines:
+            say("\n  ".join([f"{title}:", *lines]))
+
+
+def _write(cluster: Context, lost: LostRows, time: datetime, added: Mapping[tuple[str, str], Any]) -> None:
+    rows, alias = [*lost.missing, *lost.changed], cluster.alias
     _bring_files(cluster, rows, time)
-    with serializable(connections[cluster.alias]), transaction.atomic(using=cluster.alias):
-        for row in found.missing:
-            row.insert(cluster.alias)
-        for row in found.changed:
-            row.update(cluster.alias)
+    with serializable(connections[alias]), transaction.atomic(using=alias):
+        for row, key in lost.cleared:
+            row.values[key.column] = _value_on_delete(key, alias)
+        for row in lost.changed:
+            row.update(alias, row.values)
+        for row in lost.missing:
+            row.insert(alias, added)
+        for row, key in lost.relinked:
+            row.update(alias, {key.column: row.values[key.column]}, only_if_null=key.column)
     counts = Counter(row.model._meta.label for row in rows)
     done = ", ".join(f"{count} of {label}" for label, count in counts.items())
     cluster.inform(
         f"These rows are back: {done}." if rows else "The rows are as they were then: nothing was changed."
     )
-    if found.nulled:
-        nulled = ", ".join(f"{count} in {name}" for name, count in found.nulled.items())
-        cluster.command.stderr.write(f"References that SET_NULL cleared were not restored: {nulled}.")
+
+
+def _value_on_delete(key: Any, using: str) -> Any:
+    """Return the stored value that ``SET_NULL``, ``SET_DEFAULT`` or ``SET()`` gives a foreign key."""
+    on_delete = key.remote_field.on_delete
+    if hasattr(on_delete, "deconstruct"):
+        value = given() if callable(given := on_delete.deconstruct()[1][0]) else given
+    else:
+        value = key.get_default() if on_delete.__name__.endswith("DEFAULT") else None
+    return key.get_db_prep_save(getattr(value, key.target_field.attname, value), connections[using])
 
 
 def _bring_files(cluster: Context, rows: Sequence[Row], time: datetime) -> None:

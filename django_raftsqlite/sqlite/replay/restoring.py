@@ -32,8 +32,8 @@ from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import explain_non_database, uri_of
 from ..service_tables import EXPIRING_ROWS
-from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics, read_protocol
-from .locks import load_number
+from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics, load_state, read_protocol
+from .locks import load_number, save_number
 from .parts import PART_BYTES, Parted
 
 _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raftsqlite_protocol")
@@ -288,7 +288,11 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
     with _opened(path) as connection:
         connection.pragma("journal_mode", "off")
         connection.pragma("synchronous", 0)
-        if connection.table_exists("main", _KEEP_COUNTERS) and read_protocol(former) >= KEPT_COUNTERS_SINCE:
+        keeps, may_keep = (
+            connection.table_exists("main", _KEEP_COUNTERS),
+            read_protocol(former) >= KEPT_COUNTERS_SINCE,
+        )
+        if keeps and may_keep:
             _raise_counters(connection, read_counters(former))
         drop_internal_tables(connection)
         forget_own_statistics(connection)
@@ -299,6 +303,13 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
                 marks = ", ".join("?" * len(connection.execute(f"PRAGMA table_info({table})").fetchall()))
                 connection.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)
             save(connection)
+            if may_keep and not keeps:
+                save_number(connection, "load", load_state(connection).applied_index)
+
+
+def last_load(connection: apsw.Connection) -> int:
+    """Return the log index at which a file last replaced the content and the counters, or 0 if none is known."""
+    return load_number(connection, "load")
 
 
 @contextmanager

@@ -1,0 +1,94 @@
+"""Determines which rows of a past state come back with the named ones, as if those had never been deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from typing import Any
+
+from .rows import Past, Row
+
+
+def _closure(rows: Iterable[Row], step: Callable[[Row], Iterable[Row]]) -> dict[Row, None]:
+    """Return the rows and all that repeated steps reach from them, as an ordered set."""
+    found = dict.fromkeys(rows)
+    queue = list(found)
+    for row in queue:
+        new = dict.fromkeys(each for each in step(row) if each not in found)
+        found |= new
+        queue += new
+    return found
+
+
+@cache
+def _rule(key: Any) -> str:
+    """Return what the deletion of a foreign key's target does to the row: CASCADE, SET, PROTECT or NOTHING."""
+    name = getattr(key.remote_field.on_delete, "__name__", "").upper()
+    relations = key.related_model._meta.get_fields(include_hidden=True)
+    links = [getattr(each, "field", each) for each in relations if each.many_to_many]
+    if name.endswith("CASCADE") or any(
+        each.remote_field.through is key.model and key.name in (each.m2m_field_name(), each.m2m_reverse_field_name())
+        for each in links
+    ):
+        return "CASCADE"  # a link means nothing without both of its ends
+    return "SET" if "SET_" in name else "PROTECT" if key.db_constraint else "NOTHING"
+
+
+class LostRows:
+    """The difference between some ``named`` rows of the past and the live database.
+
+    - ``missing`` has the rows to insert. ``needed`` has those of them that come back only because others need them.
+    - ``changed`` has the named rows that exist with other values.
+    - ``left_out`` has the deleted rows that were not asked for, and the rows that stay deleted with them.
+    - ``cleared`` has the references of missing or changed rows that ``on_delete`` replaces, as their target is gone.
+    - ``relinked`` has the references of live rows that get their target back, and ``replaced`` those that do not.
+    """
+
+    def __init__(self, past: Past, named: Iterable[Row]) -> None:
+        self._past = past
+        asked = _closure(named, past.parts)
+        self.changed = [row for row in asked if row.live is not None and row.live != row.values]
+        deleted = _closure(asked, self._cascade)
+        required, known = _closure(asked, self._required), 0
+        while known < len(required):  # a protected row that comes back may be the parent that another row lacks
+            known, parents = len(required), deleted | required
+            orphans = [row for row in deleted if any(each not in parents for each in self._gone(row, "CASCADE"))]
+            dropped = _closure(orphans, lambda row: [each for each in self._cascade(row) if each not in required])  # noqa: B023
+            kept = [row for row in deleted if row not in dropped]
+            required = _closure(
+                [*asked, *(each for row in kept for each in self._gone(row, "PROTECT"))], self._required
+            )
+        self.needed = [row for row in required if row not in deleted]
+        back = dict.fromkeys([*kept, *required])
+        links = [each for row in self.needed for each in self._cascade(row) if each.model._meta.auto_created]
+        back |= {link: None for link in links if all(end in back for end in self._gone(link, "CASCADE"))}
+        self.missing = [row for row in back if row.live is None]
+        absent = dict.fromkeys(each for row in dropped for each in self._gone(row, "CASCADE"))
+        self.left_out = [row for row in absent | dropped if row not in back]
+        self.cleared = [
+            (row, key)
+            for row in (*self.missing, *self.changed)
+            for key, other in past.referred(row)
+            if _rule(key) == "SET" and other.live is None and other not in back
+        ]
+        self.relinked: list[tuple[Row, Any]] = []
+        self.replaced: list[tuple[Row, Any]] = []
+        for row in self.missing:
+            for key, other in past.dependent(row, lambda key: _rule(key) == "SET"):
+                if other.live is not None and other not in asked:
+                    (self.relinked if other.live[key.column] is None else self.replaced).append((other, key))
+
+    def _gone(self, row: Row, *rules: str) -> Iterator[Row]:
+        return (other for key, other in self._past.referred(row) if _rule(key) in rules and other.live is None)
+
+    def _cascade(self, row: Row) -> list[Row]:
+        """Return the missing rows that the deletion of a row takes along."""
+        found = [other for _, other in self._past.dependent(row, lambda key: _rule(key) == "CASCADE")]
+        return [each for each in (*self._past.parts(row), *found, *self._past.generic(row)) if each.live is None]
+
+    def _required(self, row: Row) -> list[Row]:
+        """Return the missing rows without which a row cannot exist, or is only a part of an object."""
+        return [
+            *(each for each in self._past.parts(row) if each.live is None),
+            *self._gone(row, "CASCADE", "PROTECT"),
+        ]
