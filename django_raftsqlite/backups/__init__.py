@@ -1,1 +1,1 @@
-"""Taking, storing and restoring backups, and copying rows between databases."""
+"""Taking, storing and restoring backups, bringing single rows back, and copying rows between databases."""
