@@ -133,6 +133,10 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         if not self.collect_sql and self.look_up("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):
             self.look_up(sql, strip_quotes(table))
 
+    def column_type(self, field: Any) -> Any:
+        """Return the declared type of a field's column, or None if the field has no column."""
+        return field.db_parameters(self.connection)["type"]
+
     def run_deferred_sql(self) -> None:
         """Run the statements that would otherwise wait for the end of the migration."""
         for sql in self.deferred_sql:

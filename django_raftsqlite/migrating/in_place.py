@@ -167,7 +167,7 @@ class InPlace:
         return field.column, kind, suffix, field.primary_key, field.unique, self._column(model, field)
 
     def _type(self, field: Any) -> Any:
-        return field.db_parameters(self._editor.connection)["type"]
+        return self._editor.column_type(field)
 
     def _indexes(self, model: Any, field: Any) -> dict[str, Any]:
         return {_index_name(each): each for each in self._editor._field_indexes_sql(model, field)}

@@ -6,5 +6,6 @@ compilers, so no class of Django is patched, and other aliases are unaffected.
 - ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
+- ``containers`` stores and reads JSON and arrays, and ``container_schema`` declares their columns and indexes.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 """

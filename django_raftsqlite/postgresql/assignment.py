@@ -14,7 +14,8 @@ from typing import Any
 from django.db import DataError, models
 
 from .. import exceptions
-from .expressions import casts, decimals, types
+from .containers import is_array, is_container, stored_array
+from .expressions import casts, containers, decimals, types
 from .expressions.sql import Rewritten, fill, ordinary
 from .functions import casts as cast_functions
 from .functions import decimals as decimal_functions
@@ -35,11 +36,11 @@ def _target(field: Any) -> types.Type:
 
 def assigned(field: Any, value: Any, connection: Any) -> Any:
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
-    if value is None:
-        return None
-    if hasattr(value, "as_sql"):
-        return assigned_expression(field, value)
+    if value is None or hasattr(value, "as_sql"):
+        return None if value is None else assigned_expression(field, value)
     column = types.column_field(field)
+    if isinstance(value, list | tuple | str) and is_array(column):
+        return stored_array(value, column)
     try:
         if isinstance(value, str):
             too_long = column.max_length is not None and len(value) > column.max_length
@@ -63,8 +64,11 @@ def assigned_expression(field: Any, expression: Any) -> Any:
     """Return a resolved expression, converted to the type of a field's column and checked against its limits."""
     column = types.column_field(field)
     target = _target(column)
-    if target.kind in {"json", "other"} or types.type_of(expression).kind == "json":
+    if is_container(column):
+        return containers.as_container(expression, column)
+    if target.kind == "other":
         return expression
+    expression = containers.as_scalar(expression, column)
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":
@@ -86,6 +90,8 @@ class Assigning:
         self._field = field
 
     def __getattr__(self, name: str) -> Any:
+        if name.startswith("get_placeholder") and is_array(self._field):
+            raise AttributeError(name)  # the placeholder has PostgreSQL's `::type[]`
         return getattr(self._field, name)
 
     def __str__(self) -> str:

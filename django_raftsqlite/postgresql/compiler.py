@@ -19,7 +19,9 @@ from .. import compiler as plain_compiler
 from ..dbapi.capabilities import UpgradeUnfinished
 from . import distinct
 from .assignment import Assigning, assigned, bound
-from .expressions import decimals, types
+from .containers import is_array
+from .expressions import collecting, decimals, types  # noqa: F401 - `collecting` fills the table
+from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
 from .translations import Translation, is_customized, translations_of
@@ -71,7 +73,7 @@ def _selecting_exactly(*queries: Any) -> Iterator[None]:
             query.selects_exactly = False
 
 
-class SQLCompiler(Translating, plain_compiler.SQLCompiler):
+class SQLCompiler(Translating, GroupingByValue, plain_compiler.SQLCompiler):
     """The compiler of SELECT.
 
     - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
@@ -227,6 +229,11 @@ class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
     @cached_property
     def _unique_values(self) -> dict[Any, list[Any]]:
         return {field: [] for field in self.query.unique_fields if self.query.on_conflict == OnConflict.UPDATE}
+
+    def field_as_sql(self, field: Any, placeholder: Any, value: Any) -> Any:
+        if placeholder and is_array(field):
+            placeholder = None  # it has PostgreSQL's `::type[]`
+        return super().field_as_sql(field, placeholder, value)
 
     def prepare_value(self, field: Any, value: Any) -> Any:
         prepared = assigned(field, super().prepare_value(field, value), self.connection)

@@ -8,6 +8,7 @@ from django.db import NotSupportedError, ProgrammingError
 from django.db.models.constants import LOOKUP_SEP
 from django.db.models.expressions import Col, ColPairs
 
+from .expressions.by_value import sortable
 from .expressions.sql import call, fill, is_condition, ordinary
 from .translations import Sql
 
@@ -21,14 +22,14 @@ def _keys(compiler: Any) -> list[Sql]:
     query, found = compiler.query, []
     for name in query.distinct_fields:
         if name in query.annotation_select:
-            found.append(ordinary(query.annotation_select[name], compiler))
+            found.append(ordinary(sortable(query.annotation_select[name]), compiler))
             continue
         _, targets, alias, joins, path, _, transform = compiler._setup_joins(
             name.split(LOOKUP_SEP), query.get_meta(), None
         )
         targets, alias, _ = query.trim_joins(targets, joins, path)
         for target in targets:
-            found += [ordinary(each, compiler) for each in _columns(transform(target, alias))]
+            found += [ordinary(sortable(each), compiler) for each in _columns(transform(target, alias))]
     return [(sql, list(params)) for sql, params in found]
 
 

@@ -18,6 +18,7 @@ class DatabaseFeatures(PlainFeatures):
     order_by_nulls_first = False
 
     can_distinct_on_fields = True
+    supports_json_field_contains = True
     has_case_insensitive_like = False
     prohibits_null_characters_in_text_exception = (DataError, "A text cannot contain NUL (0x00) characters")  # type: ignore[assignment]
     supports_slicing_ordering_in_compound = True

@@ -15,6 +15,7 @@ from django.db.models.expressions import Col
 from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
+from .containers import ContainerOperations
 from .expressions import types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
@@ -37,7 +38,7 @@ def _as_stored_uuid(node: Any, compiler: Any) -> Any:
     return fill("lower(replace({0}, '-', ''))", ordinary(node, compiler))
 
 
-class DatabaseOperations(PlainOperations):
+class DatabaseOperations(ContainerOperations, PlainOperations):
     """The SQL and the conversions of values that differ from those of an alias without the setting."""
 
     compiler_module = "django_raftsqlite.postgresql.compiler"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
+from .container_schema import ContainerSchema
 
 
-class DatabaseSchemaEditor(PlainSchemaEditor):
+class DatabaseSchemaEditor(ContainerSchema):
     """The schema editor that creates every constraint which a model declares."""
 
     # ---- constraints and indexes
@@ -44,7 +44,7 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
         if fields and include:  # SQLite covers a query by the last columns of the key
             by_column = {field.column: field for field in model._meta.local_concrete_fields}
             fields = [*fields, *(by_column[column] for column in include)]
-        return super()._create_index_sql(model, fields=fields, **kwargs)  # type: ignore[misc]
+        return super()._create_index_sql(model, fields=fields, **kwargs)
 
     def _index_include_sql(self, model, columns):  # noqa: ARG002 - Django's signature
         return ""

@@ -14,12 +14,16 @@ Translation: TypeAlias = Callable[[Any, Any], "Sql | None"]
 _table: dict[type, list[Translation]] = {}
 
 
-def translates(*classes: type) -> Callable[[Translation], Translation]:
-    """Enter the decorated function into the table, for these classes and their subclasses."""
+def translates(*classes: type, first: bool = False) -> Callable[[Translation], Translation]:
+    """Enter the decorated function into the table, for these classes and their subclasses.
+
+    With ``first``, the function is tried before the others of the same class.
+    """
 
     def enter(translation: Translation) -> Translation:
         for each in classes:
-            _table.setdefault(each, []).append(translation)
+            others = _table.get(each, [])
+            _table[each] = [translation, *others] if first else [*others, translation]
         return translation
 
     return enter

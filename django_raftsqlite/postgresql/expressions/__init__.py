@@ -5,6 +5,9 @@
 - ``casts`` converts between types, also where the branches of an expression differ.
 - ``text`` and ``times`` hold the lookups and functions on those types.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
+
+The compiler imports the rest. ``json`` holds the keys and lookups of JSON. For JSON and arrays, ``containers``
+converts and ``by_value`` compares. ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.
 """
 
 from . import casts, comparisons, decimals, numbers, text, times

@@ -13,12 +13,12 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from . import casts, decimals, numbers, regex, text, times
+from . import arrays, casts, decimals, json, numbers, regex, text, times
 
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
-_MODULES: Final[tuple[ModuleType, ...]] = (casts, decimals, numbers, regex, text, times)
+_MODULES: Final[tuple[ModuleType, ...]] = (arrays, casts, decimals, json, numbers, regex, text, times)
 
 
 def register(registry: FunctionRegistry) -> None:

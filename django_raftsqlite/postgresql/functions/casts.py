@@ -157,6 +157,11 @@ _WRITERS: Final[dict[str, Callable[..., str]]] = {
 }
 
 
+def write(kind: str, value: Any, *zone: str) -> str | None:
+    """Return PostgreSQL's text of a stored value."""
+    return None if value is None else _WRITERS[kind](value, *zone)
+
+
 def limited(text: Any, length: int) -> Any:
     """Return a text for a column of this length: spaces beyond it are cut, and anything else raises DataError."""
     if not isinstance(text, str) or len(text) <= length:
@@ -170,6 +175,6 @@ def register(registry: FunctionRegistry) -> None:
     """Register this module's functions on one connection."""
     create = partial(registry.create_function, deterministic=True)
     create("pg1_parse", -1, parse)
-    create("pg1_text", -1, lambda kind, value, *zone: None if value is None else _WRITERS[kind](value, *zone))
+    create("pg1_text", -1, write)
     create("pg1_varchar", 2, limited)
     registry.create_collation("pg1_inet", _compare_addresses)

@@ -1,0 +1,119 @@
+"""The fields whose values are containers, JSONField and ArrayField: their types, and how values are stored and read.
+
+This module does not import ``django.contrib.postgres``, which needs psycopg.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import django.db
+from django.conf import settings
+from django.db.models import Field, Value
+
+from .. import exceptions
+from .expressions.types import column_field, declared_field, type_of_field
+from .functions import arrays
+from .functions import json as jsonb
+
+
+def computed(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call the implementation of an SQL function outside of SQL, and raise its DataError as Django's."""
+    try:
+        return function(*arguments)
+    except exceptions.DataError as error:
+        raise django.db.DataError(*error.args) from None
+
+
+def field_of(expression: Any) -> Any:
+    """Return the field that defines the type of an expression's values, or None if Django cannot tell."""
+    field = declared_field(expression)
+    return column_field(field) if isinstance(field, Field) else None
+
+
+def is_json(field: Any) -> bool:
+    """Return whether a field stores JSON."""
+    return type_of_field(field).kind == "json"
+
+
+def is_array(field: Any) -> bool:
+    """Return whether a field stores arrays."""
+    module = sys.modules.get("django.contrib.postgres.fields.array")
+    return module is not None and isinstance(field, Field) and isinstance(column_field(field), module.ArrayField)
+
+
+def is_container(field: Any) -> bool:
+    """Return whether a field stores JSON or arrays."""
+    return is_json(field) or is_array(field)
+
+
+def element_field(field: Any) -> Any:
+    """Return the field of an array's innermost elements, or the field itself if it is no array."""
+    return element_field(column_field(field).base_field) if is_array(field) else field
+
+
+def element_type(field: Any, connection: Any = None, *, limits: bool = True) -> str:
+    """Return the name that the SQL functions for arrays have for the type of :func:`element_field`."""
+    field = element_field(field)
+    found = type_of_field(field)
+    if found.kind == "datetime":
+        zone = connection.timezone_name if connection else "UTC" if settings.USE_TZ else settings.TIME_ZONE
+        return f"datetime({zone})"
+    if limits and found.kind == "integer":
+        return f"integer({found.bits})"
+    if limits and found.kind == "numeric" and None not in (field.max_digits, field.decimal_places):
+        return f"numeric({field.max_digits},{field.decimal_places})"
+    if limits and found.kind == "text" and field.max_length and field.get_internal_type() != "TextField":
+        return f"text({field.max_length})"
+    return "text" if found.kind == "other" else found.kind
+
+
+def stored_array(prepared: Any, field: Any, *, limits: bool = True) -> str | None:
+    """Return the stored text of a result of ``get_db_prep_value()``: a list, None, or PostgreSQL's text."""
+    function = arrays.encode if isinstance(prepared, list | tuple) else arrays.from_text
+    text: str | None = computed(function, prepared, element_type(field, limits=limits))
+    return text
+
+
+def canonical_sql(field: Any, column: str) -> str | None:
+    """Return the SQL that rewrites any earlier form of a column's values, or None if the field is no container."""
+    if is_array(field):
+        return f"pg1_array({column}, '{element_type(field)}')"
+    return f"pg1_json({column})" if is_json(field) else None
+
+
+class ContainerOperations:
+    """The part of the database operations that converts JSON and arrays."""
+
+    connection: Any
+
+    def adapt_json_value(self, value: Any, encoder: Any) -> Any:
+        return computed(jsonb.canonical, super().adapt_json_value(value, encoder))  # type: ignore[misc]
+
+    def get_db_converters(self, expression: Any) -> list[Any]:
+        field, connection = field_of(expression), self.connection
+        if not is_array(field):
+            return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
+        base, name = element_field(field), element_type(field, connection, limits=False)
+        element = Value(None, base)
+        steps = super().get_db_converters(element)  # type: ignore[misc]
+        # ArrayField itself calls from_db_value().
+        steps += [each for each in base.get_db_converters(connection) if each != getattr(base, "from_db_value", None)]
+        first: Any = {"float": float, "binary": bytes.fromhex}.get(name)
+
+        def convert_element(value: Any) -> Any:
+            value = first(value) if first else value
+            for step in steps:
+                value = step(value, element, connection)
+            return value
+
+        def convert(text: Any, *_: Any) -> Any:
+            if text is None:
+                return None
+            # Version 0.4.0 copied arrays as PostgreSQL's text.
+            values = arrays.decode(text if text[:1] == "[" else computed(arrays.from_text, text, name))
+            return arrays.mapped(convert_element, values) if steps or first else values
+
+        return [convert]

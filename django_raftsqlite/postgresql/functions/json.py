@@ -1,0 +1,235 @@
+"""The canonical text of JSON values, and the operations of jsonb that SQLite's own functions lack.
+
+The canonical text has no white space, the keys in jsonb's order, and the shortest escapes. A number has no exponent
+and no trailing zero, except in `2.0`, which must come back as a float. So equal values have equal texts, apart from
+those `.0`. All functions except :func:`canonical` expect canonical text.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from decimal import Decimal
+from functools import lru_cache
+from itertools import accumulate
+from json.encoder import encode_basestring as quote
+from typing import TYPE_CHECKING, Any, Final
+
+from ...exceptions import DataError
+
+if TYPE_CHECKING:
+    from ...sqlite.determinism.functions import FunctionRegistry
+
+MAX_DEPTH: Final = 200
+"""The deepest nesting of a value. Python's own limit differs between versions, and must never decide."""
+
+_STRING: Final = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_STRING_OR_BRACKET: Final = re.compile(rf"{_STRING}?|[][{{}}]", re.DOTALL)
+_STRING_OR_ZERO: Final = re.compile(rf"({_STRING})|\.0(?![0-9])")
+_STRING_OR_SEPARATOR: Final = re.compile(rf"{_STRING}|([,:])")
+_REFUSED: Final = re.compile("[\0\ud800-\udfff]")
+_INDEX: Final = re.compile(r"[ \t-\r]*[-+]?[0-9]{1,10}")
+_INVERTED: Final = bytes(range(255, -1, -1))
+
+
+def _refuse_constant(name: str) -> None:
+    raise DataError(f"invalid input syntax for type json: {name} is not a JSON number")
+
+
+def _number(text: str) -> Decimal:
+    if len(text.lower().partition("e")[2].lstrip("+-0")) < 7:
+        number = Decimal(text)
+        if number.adjusted() < 131072 and int(number.as_tuple().exponent) >= -16383:
+            return number
+    raise DataError("a JSON number overflows the numeric format")
+
+
+_DECODER: Final = json.JSONDecoder(parse_float=_number, parse_int=Decimal, parse_constant=_refuse_constant)
+
+
+def parse(text: str) -> Any:
+    """Return the value of a JSON text, with all numbers as Decimal. Raise DataError."""
+    if len(text) > MAX_DEPTH and text.count("[") + text.count("{") > MAX_DEPTH:
+        steps = ((each in "[{") - (each in "]}") for each in _STRING_OR_BRACKET.findall(text))
+        if max(accumulate(steps)) > MAX_DEPTH:
+            raise DataError(f"a JSON value is nested deeper than {MAX_DEPTH} levels")
+    try:
+        return _DECODER.decode(text)
+    except ValueError:
+        raise DataError(f"invalid input syntax for type json: {text[:60]}") from None
+
+
+def key_order(key: str) -> tuple[int, str]:
+    """Return what jsonb sorts the keys of an object by."""
+    return len(key.encode(errors="surrogatepass")), key
+
+
+def dump(value: Any) -> str:
+    """Return the canonical text of a result of :func:`parse`."""
+    if isinstance(value, str):
+        if _REFUSED.search(value):
+            raise DataError("unsupported Unicode escape sequence: PostgreSQL refuses \\u0000 and lone surrogates")
+        return quote(value)
+    if isinstance(value, Decimal):
+        whole, point, places = format(value if value else value.copy_abs(), "f").partition(".")
+        return f"{whole}.{places.rstrip('0') or 0}" if point else whole
+    if isinstance(value, dict):
+        return "{" + ",".join([f"{dump(key)}:{dump(value[key])}" for key in sorted(value, key=key_order)]) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(dump, value)) + "]"
+    return "null" if value is None else "true" if value else "false"
+
+
+def canonical(text: Any) -> str | None:
+    """`pg1_json(text)`: return the canonical text of any JSON text. Raise DataError for what jsonb refuses."""
+    return None if text is None else dump(parse(text.decode() if isinstance(text, bytes) else str(text)))
+
+
+def by_value(text: str | None) -> str | None:
+    """`pg1_json_value(json)`: return a text that is the same for all equal values."""
+    return _STRING_OR_ZERO.sub(r"\1", text) if text and ".0" in text else text
+
+
+def spellings(text: str, limit: int) -> list[str] | None:
+    """Return all canonical texts whose value equals that of ``text``, or None if there are more than ``limit``."""
+    text, found, start = by_value(text) or "", [""], 0
+    for match in re.finditer(rf"{_STRING}|[0-9]+\.[0-9]+|([0-9]+)", text):
+        if match[1]:
+            found = [each + text[start : match.end()] + zero for each in found for zero in ("", ".0")]
+            start = match.end()
+            if len(found) > limit:
+                return None
+    return [each + text[start:] for each in found]
+
+
+def common_start(text: str) -> str:
+    """Return a beginning that all spellings of a value share, and after which each goes on in ASCII."""
+    digit = next((match for match in re.finditer(rf"{_STRING}|([0-9])", text) if match[1]), None)
+    return text[: digit.end()] if digit else text
+
+
+def as_text(text: str | None) -> str | None:
+    """`pg1_json_text(json)`: return what the operator `->>` makes of a value."""
+    if text is None or text == "null":
+        return None
+    if text[0] == '"':
+        return str(parse(text))
+    return _STRING_OR_SEPARATOR.sub(lambda match: f"{match[1]} " if match[1] else match[0], text)
+
+
+def index_of(step: str) -> int | None:
+    """Return the position that a step of a path means in an array, or None."""
+    return int(step) if _INDEX.fullmatch(step) else None
+
+
+def get(text: str | None, *path: str | int) -> str | None:
+    """`pg1_json_get(json, step, ...)`: return the value at a path like `#>`, or at one integer like `->`."""
+    if text is None:
+        return None
+    value = parse(text)
+    if isinstance(path[0], int) and not isinstance(value, list | dict):
+        value = [value]
+    for step in path:
+        index = step if isinstance(step, int) else index_of(step)
+        if isinstance(value, dict) and step in value:
+            value = value[step]
+        elif isinstance(value, list) and index is not None and -len(value) <= index < len(value):
+            value = value[index]
+        else:
+            return None
+    return dump(value)
+
+
+_parse_constant = lru_cache(maxsize=4)(parse)
+
+
+def _contains(whole: Any, part: Any) -> bool:
+    if type(whole) is not type(part):
+        return False
+    if isinstance(part, dict):
+        return all(key in whole and _contains(whole[key], each) for key, each in part.items())
+    if isinstance(part, list):
+        scalars = {(type(each), each) for each in whole if not isinstance(each, list | dict)}
+        return all(
+            any(_contains(other, each) for other in whole)
+            if isinstance(each, list | dict)
+            else (type(each), each) in scalars
+            for each in part
+        )
+    return bool(whole == part)
+
+
+def contains(whole: str | None, part: str | None) -> bool | None:
+    """`pg1_json_contains(json, json)`: the operator `@>`."""
+    if whole is None or part is None:
+        return None
+    outer, inner = _parse_constant(whole), _parse_constant(part)
+    return _contains(outer, [inner] if isinstance(outer, list) and not isinstance(inner, list | dict) else inner)
+
+
+def has_keys(text: str | None, keys: str, needs_all: int) -> bool | None:
+    """`pg1_json_has_keys(json, array, all)`: the operators `?&` and `?|`."""
+    if text is None or keys == "[null]":
+        return None
+    value = parse(text)
+    present = value if isinstance(value, list | dict) else [value]
+    return (all if needs_all else any)(key in present for key in _parse_constant(keys))
+
+
+def number_order(text: str) -> bytes:
+    """Return bytes that sort as a number without an exponent does, and that no other such bytes begin with."""
+    whole, _, places = text.lstrip("-").partition(".")
+    found = len(whole).to_bytes(3) + (whole + places).rstrip("0").encode() + b"\0"
+    return b"\0" + found.translate(_INVERTED) if text[0] == "-" else b"\1" + found
+
+
+def _order(value: Any) -> bytes:
+    if isinstance(value, str):
+        return b"\2" + value.encode(errors="surrogatepass") + b"\0"
+    if isinstance(value, Decimal):
+        return b"\3" + number_order(dump(value))
+    if isinstance(value, list):
+        return b"\6" + len(value).to_bytes(4) + b"".join(map(_order, value))
+    if isinstance(value, dict):
+        return b"\7" + len(value).to_bytes(4) + b"".join([_order(key) + _order(each) for key, each in value.items()])
+    return b"\1" if value is None else b"\5" if value else b"\4"
+
+
+def order(text: str | None) -> bytes | None:
+    """`pg1_json_order(json)`: return bytes that sort as jsonb does, where an outermost `[]` comes first."""
+    if text is None:
+        return None
+    if text[0] in "-0123456789":
+        return b"\3" + number_order(text)
+    if text[0] == '"' and "\\" not in text:
+        return b"\2" + text[1:-1].encode() + b"\0"
+    return b"\0" if text == "[]" else _order(parse(text))
+
+
+def scalar(text: str | None, target: str) -> str | None:
+    """`pg1_json_scalar(json, type)`: return the text of a value that can be cast to that type. Raise DataError."""
+    if text is None:
+        return None
+    kinds = {'"': "string", "[": "array", "{": "object", "n": "null", "t": "boolean", "f": "boolean"}
+    kind = kinds.get(text[0], "numeric")
+    if kind != ("boolean" if target == "boolean" else "numeric"):
+        raise DataError(f"cannot cast jsonb {kind} to type {target}")
+    return format(Decimal(text).to_integral_value("ROUND_HALF_UP"), "f") if target == "integer" else text
+
+
+def _collate(left: str, right: str) -> int:
+    one, other = order(left) or b"", order(right) or b""
+    return (one > other) - (one < other)
+
+
+def register(registry: FunctionRegistry) -> None:
+    """Register this module's functions, and the collation `pg1_json`, on one connection."""
+    registry.create_function("pg1_json", 1, canonical, deterministic=True)
+    registry.create_function("pg1_json_value", 1, by_value, deterministic=True)
+    registry.create_function("pg1_json_text", 1, as_text, deterministic=True)
+    registry.create_function("pg1_json_get", -1, get, deterministic=True)
+    registry.create_function("pg1_json_contains", 2, contains, deterministic=True)
+    registry.create_function("pg1_json_has_keys", 3, has_keys, deterministic=True)
+    registry.create_function("pg1_json_order", 1, order, deterministic=True)
+    registry.create_function("pg1_json_scalar", 2, scalar, deterministic=True)
+    registry.create_collation("pg1_json", _collate)
