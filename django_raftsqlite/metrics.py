@@ -209,8 +209,20 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _histogram(
         "read_barrier_seconds",
-        'How long a read barrier took: reads("leader"), and "bounded" and "session" where they had to ask.',
+        'How long a read barrier took: reads("leader"), and the other levels where they had to ask.',
         "read_barrier",
+    ),
+    Figure(
+        CounterMetricFamily,
+        "current_reads",
+        'Reads at the level "current" in this node\'s processes, by what answered them: lease, leader.',
+        lambda seen: (((by,), seen.figures["counters"][f"current_by_{by}"]) for by in ("lease", "leader")),
+        ("by",),
+    ),
+    _histogram(
+        "read_lease_wait_seconds",
+        "How long this leader delayed a commit for holders of read leases, after a majority had the entry.",
+        "read_lease_wait",
     ),
     _counter("aborted_writes", "Writes, of any node, that were aborted because no member could apply them."),
     _counter("rebases", "How often a transaction had to be replayed on the newest state."),

@@ -74,3 +74,5 @@ POSTGRESQL_FUNCTIONS_SINCE = 6
 """Writes and the schema may call the SQL functions `pg1_*`, which compute PostgreSQL's answers."""
 KEPT_COUNTERS_SINCE = 6
 """A restore may keep each table's AUTOINCREMENT counter, if that is higher than the restored one."""
+READ_LEASES_SINCE = 6
+"""A read barrier may ask for a read lease, and the configuration of the members holds the length of such leases."""

@@ -618,7 +618,8 @@ class Executor:
             seen, self._seen = self._seen, None
             self._catch_up_with(seen)
         freshness = LOCAL if self._reads is None else self._reads()
-        if self.transaction is not None and self.transaction.takes_locks and freshness.level != "request":
+        takes_locks = self.transaction is not None and self.transaction.takes_locks
+        if takes_locks and freshness.level not in {"request", "current"}:
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)

@@ -14,7 +14,6 @@ from .reading import Readers
 
 Level = Literal["local", "session", "bounded", "request", "current", "leader"]
 LEVELS: tuple[Level, ...] = get_args(Level)
-_LINEARIZABLE = ("current", "leader")
 MIN_WAIT_SECONDS = 0.05
 REUSE_SECONDS = 0.05
 """The time for which a request reuses the leader's answer, so that a view that polls or waits sees newer writes."""
@@ -116,7 +115,9 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     if level == "local":
         return
     deadline = monotonic() + timeout
-    if level in _LINEARIZABLE:
+    if level == "current":
+        node.await_current(timeout=timeout)
+    elif level == "leader":
         node.read_barrier(timeout=timeout)
     elif level == "request":
         _pass_shared_barrier(node, timeout)
@@ -127,7 +128,7 @@ def ensure(freshness: Freshness, node: Node, readers: Readers, timeout: float) -
     lineage, version, _ = read_base(readers.idle().connection)
     if lineage == seen.lineage and version >= seen.version:
         seen.reached = True
-    elif level in _LINEARIZABLE:
+    elif level == "leader":
         seen.reached = False
     else:
         try:

@@ -27,6 +27,7 @@ _NODE_WAITS = {
     "begin": "waiting for the write lease",
     "submit": "replicating",
     "read_barrier": "asking the leader",
+    "await_current": "asking the leader",
     "limit_staleness": "asking the leader",
     "reach": "waiting for newer writes",
     "wait_for_entry": "waiting for a row lock",

@@ -486,6 +486,9 @@ class Node(Protocol):
         This is ReadIndex (Raft thesis 6.4). Raises Unavailable, HostLost.
         """
 
+    def await_current(self, *, timeout: float) -> None:
+        """Do as :meth:`read_barrier` does, but return at once if a read lease proves that the node has caught up."""
+
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.
 
@@ -617,6 +620,12 @@ class Backend(Protocol):
         """Return "leader" if the node can write, "election" if a leader is expected soon, and otherwise "down"."""
 
     def read_barrier(self, *, timeout: float) -> None: ...
+
+    def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
+        """Pass a read barrier that also asks for a read lease.
+
+        Return the key of the page that shows the lease (0 without a page), and the host's time when the call began.
+        """
 
     def staleness(self, limit: float, *, timeout: float) -> float:
         """Wait until this node is at most ``limit`` seconds behind the cluster. Return an upper bound of that lag.

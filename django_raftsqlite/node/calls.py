@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any, TypeVar
 
-from ..common.clock import monotonic
+from ..common.clock import boottime, monotonic
 from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RESTORE_SINCE, VERIFY_SINCE
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
@@ -23,6 +23,7 @@ from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
 from .apply.speculation import ScratchLane
+from .attach.lease_page import PageWriter
 from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import RequestRefused
@@ -82,6 +83,7 @@ class Calls:
     _member_reports: MemberReports
     _applier: Applier
     _applied: Applied
+    _lease_page: PageWriter
     _aborts: Aborts
     _lease_queue: LeaseQueue
     _group_commit: GroupCommit
@@ -306,6 +308,14 @@ class Calls:
         return self._call_on_loop(self._serving.availability) or "down"
 
     def read_barrier(self, *, timeout: float) -> None:
+        self._pass_barrier(self._leader_client.barrier, timeout)
+
+    def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
+        began, client = boottime(), self._leader_client
+        self._pass_barrier(client.leasing_barrier if self._lease_page.open() else client.barrier, timeout)
+        return self._lease_page.key, began
+
+    def _pass_barrier(self, barrier: Callable[[Callable[[int | None], None]], None], timeout: float) -> None:
         if self.view.role == "failed":
             raise self._unavailable("the leader was not asked")
         if self._file_health.suspect is not None:
@@ -322,7 +332,7 @@ class Calls:
         def done(index: int | None) -> None:
             answer.set(STOPPED if index is None else index)
 
-        self._driver.call(self._leader_client.barrier, done)
+        self._driver.call(barrier, done)
         index = answer.wait(self._serving.countdown(allowed))
         if index == STOPPED:
             raise HostLost(f"process {os.getpid()} no longer hosts this node")

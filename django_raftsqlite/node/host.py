@@ -32,6 +32,7 @@ from .apply.applier import Applier
 from .apply.attempts import Attempts
 from .apply.speculation import ScratchLane
 from .apply.stuck import Stuck
+from .attach.lease_page import PageWriter
 from .calls import Calls
 from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
@@ -44,6 +45,7 @@ from .cluster.member_lookup import MemberLookup
 from .cluster.member_reports import REPORT, MemberReports
 from .cluster.overdue_locks import OverdueLocks
 from .cluster.preference import Preference, promotable
+from .cluster.read_lease import ReadLeaseClient
 from .cluster.receipts import PREFIX as RECEIPTS
 from .cluster.receipts import Receipts
 from .cluster.transactions import PREFIX as TRANSACTIONS
@@ -184,6 +186,7 @@ class HostedNode(Calls):
             halted=suspect is not None,
         )
         self._applied = applier.applied
+        self._lease_page = PageWriter(config.folder, config.mode, self._applied)
         self._overdue_locks = OverdueLocks(applier.locks)
         self._agreement = Agreement(config, machine)
         raft = raft_config(config, machine.protocol, unlogged=machine.unlogged)
@@ -210,6 +213,7 @@ class HostedNode(Calls):
             log_time=self._log_time,
             deadline_clock=self._deadline_clock,
             health=self._health,
+            read_lease=ReadLeaseClient(self, driver, self._lease_page),
         )
         leader = leader_client.leader
         self._serving = Serving(
@@ -374,6 +378,7 @@ class HostedNode(Calls):
         if self._archiver is not None:
             self._archiver.close()
         self._driver.stop(timeout=STOP_TIMEOUT_SECONDS, hand_over=hand_over)
+        self._lease_page.close()
         if self._member_lookup is not None:
             self._member_lookup.close()
         self._upkeep.close()
@@ -406,6 +411,12 @@ class HostedNode(Calls):
     def on_sync(self, seconds: float) -> None:
         self._measures.figures.fsync.observe(seconds)
 
+    def on_read_lease(self, until: float, needed: int) -> None:
+        self._lease_page.publish(until, needed)
+
+    def on_commit_delayed(self, seconds: float) -> None:
+        self._measures.figures.read_lease_wait.observe(seconds)
+
     def accepts_entries(self) -> bool:
         return self._applier.accepts_entries()
 
@@ -428,13 +439,13 @@ class HostedNode(Calls):
     def on_commit_announced(self) -> None:
         """Schedule the applying of newly committed entries.
 
-        They are applied at once if a local caller may be waiting, and otherwise a little later, as one batch.
+        They are applied at once if a local caller may wait or read under the lease, and otherwise later, as a batch.
         """
         if not self._applier.collected:
             return
         now = monotonic()
         left = self._woken + (APPLY_INTERVAL_SECONDS if self._driver.config.linger else 0.0) - now
-        if left <= 0 or now - self._waited < TICK_SECONDS or self._applied.awaited:
+        if left <= 0 or now - self._waited < TICK_SECONDS or self._applied.awaited or self._lease_page.valid:
             self._woken = now
             self._applier.wake()
         elif not self._lingers:

@@ -104,6 +104,10 @@ class RaftPort(Protocol):
 
     def read_index(self, done: Callable[[int | None], None]) -> None: ...
 
+    def grant_read_lease(self, peer: str, term: int) -> tuple[float, int] | None: ...
+
+    def release_read_lease(self, peer: str) -> None: ...
+
 
 class Host(Protocol):
     """The interface through which components call their :class:`~.host.HostedNode`. No method waits for a thread."""

@@ -17,6 +17,7 @@ from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
 from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig, Urgency
+from .attach.lease_page import PageReader
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
@@ -48,6 +49,7 @@ class ProcessNode:
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
         self._follow_at = 0
+        self._lease_page = PageReader(config.folder)
         self._as_of = -inf  # everything committed before this moment is known to be applied here
 
     @property
@@ -188,6 +190,19 @@ class ProcessNode:
             lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout
         )
 
+    def await_current(self, *, timeout: float) -> None:
+        if self._lease_page.is_current():
+            self._backends.note("current_by_lease")
+            return
+
+        def ask(backend: Backend, left: float) -> tuple[int, float]:
+            before = boottime()
+            key, host_time = backend.leasing_barrier(timeout=left)
+            return key, host_time - before
+
+        self._lease_page.trust(*self._backends.call_idempotent(ask, monotonic() + timeout))
+        self._backends.note("current_by_leader")
+
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.
 
@@ -286,6 +301,7 @@ class ProcessNode:
             while self.before_close:
                 self.before_close.pop()()
             self.watcher.close()
+            self._lease_page.close()
             self._backends.close(self._close_origins)
 
     def _close_origins(self, backend: Backend) -> None:

@@ -82,12 +82,14 @@ class Latch(Generic[T]):
 class Applied:
     """The newest log index that is applied on this node.
 
-    The applying thread advances the index, and any thread may wait for an index.
+    The applying thread advances the index, and any thread may wait for an index. ``changed`` is called with each new
+    index in place, before the waiters wake.
     """
 
     def __init__(self, index: int) -> None:
         self._index = index
         self._waiters = 0
+        self.changed: Callable[[], object] = lambda: None
         self._changed = threading.Condition()
 
     @property
@@ -104,6 +106,7 @@ class Applied:
         """Record that ``index`` is applied, and wake the waiters. A lower index than the current one is ignored."""
         with self._changed:
             self._index = max(self._index, index)
+            self.changed()
             if self._waiters:
                 self._changed.notify_all()
 
@@ -111,6 +114,7 @@ class Applied:
         """Set the index, even to a lower one, because a copy as of entry ``index`` has replaced the database."""
         with self._changed:
             self._index = index
+            self.changed()
             self._changed.notify_all()
 
     def recheck(self) -> None:

@@ -17,7 +17,8 @@ logger = logging.getLogger("django_raftsqlite.raft")
 class Listener(Protocol):
     """The callbacks through which a :class:`~.driver.RaftDriver` reports events.
 
-    The callbacks run on the loop's thread. Except for :meth:`on_sync`, none runs inside another method of the driver.
+    The callbacks run on the loop's thread. Only :meth:`on_sync`, :meth:`on_read_lease` and :meth:`on_commit_delayed`
+    run inside other methods of the driver.
     """
 
     def on_commit(self, index: int, term: int, payload: bytes) -> None:
@@ -49,6 +50,12 @@ class Listener(Protocol):
 
     def on_sync(self, seconds: float) -> None:
         """Record the duration of one fsync of the log."""
+
+    def on_read_lease(self, until: float, needed: int) -> None:
+        """Show this member's read lease to its readers; see :class:`~.member.leases.ReadLease`."""
+
+    def on_commit_delayed(self, seconds: float) -> None:
+        """Record for how long an entry that a majority had stored waited for the holders of read leases."""
 
     def accepts_entries(self) -> bool:
         """Return whether the listener accepts more committed entries. Delivery pauses while the result is False."""

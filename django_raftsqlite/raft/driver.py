@@ -22,6 +22,7 @@ from .engine.filter import ProtocolViolation
 from .member.admission import CLUSTER
 from .member.bootstrap import check_decision, check_members, note_unlogged
 from .member.installation import REPLACED
+from .member.leases import ReadLease
 from .member.replica import Replica
 from .members import ChangeRefused, Member, Members
 from .net.certificates import Certificates
@@ -249,6 +250,24 @@ class RaftDriver:
         if self._replica is None or self._failed is not None or self._stopping:
             return None
         return self._replica.index_confirmed_by(peer, term)
+
+    @property
+    def read_lease(self) -> ReadLease:
+        """This member's read lease."""
+        assert self._replica is not None
+        return self._replica.read_lease
+
+    def grant_read_lease(self, peer: str, term: int) -> tuple[float, int] | None:
+        """Grant a read lease if possible; see :meth:`~.member.leases.Grants.grant`."""
+        granted: list[tuple[float, int] | None] = [None]
+        self._with_replica(lambda replica: granted.append(replica.grants.grant(peer, term)))
+        self._want_settle()
+        return granted[-1]
+
+    def release_read_lease(self, peer: str) -> None:
+        """Let commits proceed without a peer that has ended its read lease."""
+        self._routinely(lambda replica: replica.grants.release(peer))
+        self._want_settle()
 
     def send(self, peer: str, message: dict[str, Any]) -> bool:
         """Send an application message, whose ``type`` starts with "node.". Return False if the peer has no session.
@@ -541,6 +560,8 @@ class RaftDriver:
                 raise
             self.mismatch = str(mismatch)
             self._replica = self._make_replica(log, None)
+        self._replica.read_lease.publish = self._listener.on_read_lease
+        self._replica.holders.delayed = self._listener.on_commit_delayed
         self._use_flat_file(self._replica)
         self.removed = self._replica.admission.removed
         self._follow_contacts()

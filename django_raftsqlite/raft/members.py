@@ -15,6 +15,7 @@ ID_BYTES = 16
 MAX_MEMBERS = 64
 """The largest number of members in one cluster."""
 MAX_ADDRESS_LENGTH = 512
+MAX_READ_LEASE_MS = 10_000
 
 
 def check_address(address: str) -> None:
@@ -69,10 +70,13 @@ class Members:
 
     Consecutive configurations differ by at most one voter, so that any majority of the old one overlaps any majority
     of the new one (Raft thesis section 4.1). Addresses are unique and sorted.
+
+    ``read_lease_ms`` is the length of the read leases that members may hold, or 0 if none was ever requested.
     """
 
     index: int
     all: tuple[Member, ...]
+    read_lease_ms: int = 0
 
     @classmethod
     def founders(cls, addresses: Collection[str]) -> Members:
@@ -179,13 +183,14 @@ class Members:
         return replace(moved, index=self.index)
 
     def _with(self, members: Iterator[Member] | Collection[Member]) -> Members:
-        return Members(0, tuple(sorted(members, key=lambda member: member.address)))
+        return Members(0, tuple(sorted(members, key=lambda member: member.address)), self.read_lease_ms)
 
     # Serialization
 
     def encode(self) -> bytes:
         """Return the members as bytes for a log entry. ``index`` is left out, since the entry has that index."""
-        packed: bytes = msgpack.packb([[m.address, m.role.value, m.id] for m in self.all])
+        lease = [self.read_lease_ms] if self.read_lease_ms else []  # Before protocol 6, a row has three fields.
+        packed: bytes = msgpack.packb([[m.address, m.role.value, m.id, *lease] for m in self.all])
         return packed
 
     @classmethod
@@ -193,7 +198,9 @@ class Members:
         """Return the configuration that :meth:`encode` wrote as ``data``. Raises ValueError for invalid data."""
         try:
             rows = msgpack.unpackb(data, strict_map_key=True, max_array_len=MAX_MEMBERS)
-            members = tuple(Member(address, Role(role), member_id) for address, role, member_id in rows)
+            members = tuple(Member(address, Role(role), member_id) for address, role, member_id, *_ in rows)
+            (lease,) = {tuple(row[3:]) for row in rows} or {()}
+            (read_lease_ms,) = lease or (0,)
         except (TypeError, ValueError, msgpack.UnpackException) as error:
             raise ValueError(f"the members of entry {index} cannot be read: {error}") from error
         for member in members:
@@ -201,7 +208,9 @@ class Members:
                 raise ValueError(f"the members of entry {index} have no valid addresses")
             if not isinstance(member.id, bytes) or len(member.id) not in (0, ID_BYTES):
                 raise ValueError(f"the members of entry {index} have no valid ids")
+        if type(read_lease_ms) is not int or not 0 <= read_lease_ms <= MAX_READ_LEASE_MS:
+            raise ValueError(f"the members of entry {index} have no valid length of read leases")
         addresses = [member.address for member in members]
         if addresses != sorted(set(addresses)):
             raise ValueError(f"the members of entry {index} are not in order")
-        return cls(index, members)
+        return cls(index, members, read_lease_ms)

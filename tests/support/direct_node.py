@@ -198,6 +198,9 @@ class DirectNode:
         self._fail()
         self.barriers += 1
 
+    def await_current(self, *, timeout: float) -> None:
+        self.read_barrier(timeout=timeout)
+
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         self._fail()
         self.limits.append(limit)

@@ -72,6 +72,7 @@ class AttachedNode:
     permit_reads = _remote("permit_reads", Backend.permit_reads)
     require_content = _remote("require_content", Backend.require_content)
     read_barrier = _remote("barrier", Backend.read_barrier)
+    leasing_barrier = _remote("leasing_barrier", Backend.leasing_barrier)
     staleness = _remote("staleness", Backend.staleness)
     reach = _remote("reach", Backend.reach)
     wait_for_entry = _remote("entry", Backend.wait_for_entry)

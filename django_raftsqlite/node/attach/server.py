@@ -161,6 +161,7 @@ class _Connection:
             "require_content": (host.require_content, _LAST),
             "availability": (host.availability, None),
             "barrier": (host.read_barrier, _LAST),
+            "leasing_barrier": (host.leasing_barrier, _LAST),
             "staleness": (host.staleness, _LAST),
             "reach": (host.reach, _LAST),
             "entry": (host.wait_for_entry, _LAST),

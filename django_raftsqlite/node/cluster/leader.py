@@ -85,6 +85,7 @@ class Leader:
         self._health = health
         self.disk_space_refusal: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
         self._arrived = False
+        self._lease_requests: dict[str, int] = {}  # for each member, the barrier that asks for a read lease
         self._confirm_protocol: Callable[[], bool] = lambda: True
 
     def on_view(self, view: RaftView) -> None:
@@ -394,12 +395,21 @@ class Leader:
             self._announce_holder(self.sequencer.holder)
 
     def on_barrier(self, peer: str, message: Message) -> None:
-        """Answer a read barrier with the commit index once a quorum confirms this leader, or with None."""
+        """Answer a read barrier with the commit index once a quorum confirms this leader, or with None.
+
+        The same confirmation lets the leader grant a read lease, if the barrier asks for one.
+        """
         number, term = message["number"], message.get("raft_term")
+        if message.get("lease"):
+            self._lease_requests[peer] = number
 
         def answer(index: int | None) -> None:
+            reply = {"type": "node.barrier_ok", "number": number, "index": index}
+            asks = index is not None and self._lease_requests.get(peer) == number
+            if asks and (lease := self._raft.grant_read_lease(peer, message["raft_term"])) is not None:
+                reply["lease"] = lease
             self._raft.awaited_by(peer)
-            self._leader_client.answer(peer, {"type": "node.barrier_ok", "number": number, "index": index})
+            self._leader_client.answer(peer, reply)
 
         if self.view.role != "leader":
             answer(None)
@@ -407,3 +417,8 @@ class Leader:
             answer(index)
         else:
             self._raft.read_index(answer)
+
+    def on_read_lease_returned(self, peer: str, _message: Message) -> None:
+        """Handle a member's notice that it has ended its read lease, and will not accept one that it asked for."""
+        self._lease_requests.pop(peer, None)
+        self._raft.release_read_lease(peer)

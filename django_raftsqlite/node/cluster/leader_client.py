@@ -21,6 +21,7 @@ from ..telemetry.clocks import DeadlineClock, LogTime
 from ..threads import Applied, Latch
 from .health import Health, RequestRefused
 from .leader import Leader
+from .read_lease import RETURN, ReadLeaseClient
 from .staleness import Staleness
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -124,6 +125,7 @@ class LeaderClient:
         log_time: LogTime,
         deadline_clock: DeadlineClock,
         health: Health,
+        read_lease: ReadLeaseClient,
     ) -> None:
         self._host = host
         self._applied = applied
@@ -133,6 +135,8 @@ class LeaderClient:
         self._requests = requests
         self._lease = lease
         self.staleness = Staleness(applied)
+        self._read_lease = read_lease
+        read_lease.renew = lambda: self.leasing_barrier(lambda _index: None)
         self._health = health
         health.on_refusal = self._refuse_pending
         self._openings: list[PendingItem] = []
@@ -163,6 +167,7 @@ class LeaderClient:
             "node.held": self._on_held,
             "node.barrier": self.leader.on_barrier,
             "node.barrier_ok": self._on_barrier_ok,
+            RETURN: self.leader.on_read_lease_returned,
         }
 
     # This node's requests ---------------------------------------------------------------------------------
@@ -240,6 +245,11 @@ class LeaderClient:
         self._waiting_barriers.append(done)
         self._send_barriers()
 
+    def leasing_barrier(self, done: Callable[[int | None], None]) -> None:
+        """Do as :meth:`barrier` does, and ask for a read lease too."""
+        self._read_lease.wanted = True
+        self.barrier(done)
+
     def resend_requests(self) -> None:
         """Resend all pending requests after installing a snapshot, which may have skipped the entries with them.
 
@@ -264,6 +274,8 @@ class LeaderClient:
 
     def _refuse_pending(self, why: str, reason: str) -> None:
         """Refuse the waiting callers, because this node has become "failed", "stopped", "suspect" or "stuck"."""
+        if self._read_lease.end():
+            self._to_leader({"type": RETURN})
         if why in {"suspect", "stuck"} and self._claim is not None:
             self._to_leader({"type": "node.release", "lease": self._claim.id})
         for attempt in self._requests.open():
@@ -424,12 +436,15 @@ class LeaderClient:
         self._flying_barriers, self._waiting_barriers = self._waiting_barriers, []
         self._barrier_number += 1
         self.staleness.request_sent()
+        self._read_lease.begin_barrier(healthy=self._health.refusal() is None)
         self._request_barrier()
 
     def _request_barrier(self) -> None:
         self._barrier_sent, self._barrier_session = monotonic(), self._session
         # Send Raft's own term: the view's may be older than a vote of this member.
         message = {"type": "node.barrier", "number": self._barrier_number, "raft_term": self._host.term}
+        if self._read_lease.asks:
+            message["lease"] = True
         if not self._to_leader(message):
             self._complete_barriers(None)
 
@@ -511,4 +526,5 @@ class LeaderClient:
 
     def _on_barrier_ok(self, _peer: str, message: Message) -> None:
         if message["number"] == self._barrier_number:
+            self._read_lease.on_answer(message)
             self._complete_barriers(message["index"])

@@ -19,7 +19,7 @@ SECONDS = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0
 BYTES = (256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0)
 ITEMS = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0)
 
-NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses")
+NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses", "current_by_lease", "current_by_leader")
 """The names of the counters that each process keeps and reports to the host process."""
 
 ENDS = ("done", "error", "conflict", "locked", "unavailable", "unknown")
@@ -72,10 +72,10 @@ class Figures:
     """The counters and histograms of a hosted node.
 
     Each figure has one writer, so that neither the loop thread nor the apply thread ever waits for a figure.
-    ``fsync``, ``elections`` and ``leader_changes`` belong to the loop thread. ``apply``, ``batch``, ``batch_bytes``
-    and ``aborted_writes`` belong to the thread that applies entries. ``lease_held`` belongs to the lease queue, under
-    the queue's lock. The methods for callers' threads (:meth:`ended`, :meth:`waited`, :meth:`note`) share a lock that
-    no other thread takes.
+    ``fsync``, ``read_lease_wait``, ``elections`` and ``leader_changes`` belong to the loop thread. ``apply``,
+    ``batch``, ``batch_bytes`` and ``aborted_writes`` belong to the thread that applies entries. ``lease_held``
+    belongs to the lease queue, under the queue's lock. The methods for callers' threads (:meth:`ended`,
+    :meth:`waited`, :meth:`note`) share a lock that no other thread takes.
     """
 
     def __init__(self) -> None:
@@ -90,6 +90,7 @@ class Figures:
         self.lease_wait = Histogram(SECONDS)
         self.lease_held = Histogram(SECONDS)
         self.read_barrier = Histogram(SECONDS)
+        self.read_lease_wait = Histogram(SECONDS)
         self._writes = dict.fromkeys(ENDS, 0)
         self._notes: Counter[str] = Counter(dict.fromkeys(NOTES, 0))
         self._mutex = threading.Lock()
@@ -134,6 +135,7 @@ class Figures:
             "lease_wait": self.lease_wait,
             "lease_held": self.lease_held,
             "read_barrier": self.read_barrier,
+            "read_lease_wait": self.read_lease_wait,
         }
         return {
             "counters": {

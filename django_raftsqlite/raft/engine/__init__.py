@@ -6,4 +6,5 @@
 - ``outbox`` numbers outgoing messages, and holds back acknowledgements and votes until the log is synced.
 - ``peers`` records the open sessions, and which peers count as members.
 - ``progress`` is the leader's flow control for each follower.
+- ``holders`` is the leader's record of read leases, which delay commits.
 """

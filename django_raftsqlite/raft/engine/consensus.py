@@ -16,9 +16,10 @@ from pysyncobj.config import FAIL_REASON
 
 from .. import clock
 from ..config import RaftConfig
-from ..members import Members
+from ..members import Member, Members
 from ..storage.log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from ..storage.motions import Step, commit_index_for_follower, decode_motion, encode_motion
+from .holders import Holders
 from .outbox import Outbox
 from .pinned import MemberNode, NoPoller, Outlet
 from .progress import BATCH_BYTES, BATCH_ENTRIES, Pace, Progress
@@ -98,6 +99,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
       and nothing is unpickled (A1 to A4, T2)
     - the command queue, forwarding and compaction, which do not exist here (A5 to A9, S-3)
     - the members: the newest configuration in the log counts (M1, M2), not the list given to pysyncobj's constructor
+    - committing: an entry also waits for the ``holders`` of read leases
 
     ``on_commit(index, term, payload)``
         Receives every index; the payload is empty for Raft's internal entries. The callback must not raise. After an
@@ -141,6 +143,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self.members = Members.none()
         self.nodes: dict[str, MemberNode] = {}
         self._progress: dict[str, Progress] = {}  # One for every other member.
+        self.holders = Holders(self._match_of)
         self._outbox = outbox
         self._outlet = Outlet(outbox)
         # With batching on, pysyncobj's constructor creates no pipe (audit A9). Batching is turned off below.
@@ -253,6 +256,15 @@ class Consensus(SyncObj):  # type: ignore[misc]
         """Return the last index known to be on a peer's disk; 0 if this member does not lead."""
         return int(self._SyncObj__raftMatchIndex.get(self._node(peer), 0)) if self.is_leader else 0
 
+    def _match_of(self, member: Member) -> int:
+        """Return :meth:`match` for a member, or 0 if the member was removed or another disk has its address."""
+        listed = self.members.get(member.address)
+        return self.match(member.address) if listed is not None and listed.id == member.id else 0
+
+    def delay(self, peer: str) -> float:
+        """Return the usual seconds that a peer needs to acknowledge entries; infinity while it lags. Leader only."""
+        return self._progress[peer].delay(clock.now())
+
     def behind(self, peer: str) -> bool:
         """Return whether this member leads and ``peer`` lacks entries that this log no longer holds."""
         return self.is_leader and peer in self._progress and self._progress[peer].behind
@@ -299,10 +311,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def next_step(self) -> float:
-        """The monotonic time of the next timer: a leader's next heartbeat, or otherwise the election deadline."""
+        """The monotonic time of the next timer: a leader's heartbeat or delayed commit, or the election deadline."""
         if not self.is_leader:
             return self.election_deadline
-        return float(self._SyncObj__newAppendEntriesTime) if self._progress else inf
+        heartbeat = float(self._SyncObj__newAppendEntriesTime) if self._progress else inf
+        return min(heartbeat, clock.now() + self.holders.seconds_left)
 
     @property
     def transfer_pending(self) -> bool:
@@ -330,7 +343,11 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return heard | {self._address}
 
     def commit_may_advance(self) -> bool:
-        """Return whether this member leads and a majority has stored an entry beyond the commit index."""
+        """Return whether this member leads, and a majority and all holders have stored the next entry to commit."""
+        stored = self._majority_is_ahead()
+        return self.holders.permit(self.commit_index + 1 if stored else 0) and stored
+
+    def _majority_is_ahead(self) -> bool:
         if not self.is_leader or self.log.last_index <= self.commit_index:
             return False
         on_disk = sorted(
@@ -450,12 +467,17 @@ class Consensus(SyncObj):  # type: ignore[misc]
         for peer, progress in self._progress.items():
             entries = self._SyncObj__raftNextIndex[self.nodes[peer]] <= self.log.last_index and progress.open
             if entries or progress.sent_commit < self._SyncObj__raftCommitIndex:
-                left = self._pace.due(peer, progress, entries=entries) - now
+                left = self._due(peer, entries=entries) - now
                 if left <= 0:
                     self._send_entries(peer, quiet=True)
                 elif left < soonest:
                     soonest = left
         return soonest
+
+    def _due(self, peer: str, *, entries: bool) -> float:
+        """Return the time of the next message to ``peer``. Commits wait for a holder, so it gets entries at once."""
+        due = self._pace.due(peer, self._progress[peer], entries=entries)
+        return -inf if due > -inf and entries and self.holders.holds(self.members.by_address[peer]) else due
 
     def replied(self, peer: str, message: dict[str, Any]) -> None:
         """Handle a follower's reply to append_entries: update the follower's flow control, and send more entries.
@@ -465,6 +487,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         if not self.is_leader:
             return
         node, progress, next_index = self._node(peer), self._progress[peer], self._SyncObj__raftNextIndex
+        self.holders.answered(self.members.by_address[peer].id)
         if message["reset"]:
             progress.restart()
             was_behind, progress.behind = progress.behind, 1 < self.log.first_index >= next_index[node]
@@ -473,14 +496,14 @@ class Consensus(SyncObj):  # type: ignore[misc]
                 self._send_entries(peer)
         elif message["success"]:
             progress.behind = False
-            progress.acknowledged(message["next_node_idx"] - 1)
+            progress.acknowledged(message["next_node_idx"] - 1, clock.now())
             # pysyncobj assumes that an acknowledgement covers all sent entries, and would resend the rest.
             if progress.in_flight:
                 next_index[node] = max(next_index[node], progress.in_flight[-1][0] + 1)
             if message["next_node_idx"] - 1 > self._SyncObj__raftCommitIndex:
                 self._pace.prefer(peer)
             lacks = next_index[node] <= self.log.last_index
-            if lacks and self._pace.due(peer, progress, entries=True) <= clock.now():
+            if lacks and self._due(peer, entries=True) <= clock.now():
                 self._send_entries(peer)
 
     def begin_install(self, index: int, term: int, members: Members, *, min_index: int) -> bool:
@@ -578,6 +601,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802, RUF100
         now = clock.now()
+        self.holders.inherit(self.log.members_since(self.commit_index), self.log.member_id)
         for peer, progress in self._progress.items():
             progress.restart()
             progress.behind = False
@@ -590,6 +614,15 @@ class Consensus(SyncObj):  # type: ignore[misc]
             heard[_PHANTOM_VOTER] = float("-inf")
         # A cluster of one advances the commit index later in this same tick (audit R22).
         self.log.sync()
+
+    def _SyncObj__getEntries(self, start: int, count: int | None = None) -> Any:  # noqa: N802, RUF100
+        """Return entries of the log, but hide from the count of commits any entry that a holder lacks.
+
+        Only that count asks for a single entry, and it commits no entry that it cannot read.
+        """
+        if count == 1 and self.holders.lacking(start):
+            return []
+        return super()._SyncObj__getEntries(start, count)
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802, RUF100
         """Send heartbeats to all peers.

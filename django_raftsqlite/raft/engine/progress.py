@@ -13,41 +13,57 @@ WINDOW_BYTES = 4 * BATCH_BYTES
 """The number of unacknowledged bytes at which a leader stops sending entries to a peer."""
 IDLE_AFTER_SECONDS = 1.0
 """The time without a new entry after which a cluster counts as idle."""
+DELAY_SAMPLES, DELAY_KEPT_SECONDS = 7, 5.0
+"""The number and the greatest age of the acknowledgements from which a peer's usual delay is computed."""
 
 
 class Progress:
     """A leader's send window for one peer.
 
-    ``in_flight`` has the last index and the size of each unacknowledged message. ``probing`` means that the end of
-    the peer's log is unknown, so only one message with entries is sent at a time. ``behind`` means that the peer
-    lacks entries which this log no longer holds. ``sent_commit`` is the commit index in the latest message, which was
-    sent at ``sent_at``. A caller on the peer waits for the entries up to ``awaited``.
+    ``in_flight`` has the last index, the size and the time of each unacknowledged message. ``probing`` means that the
+    end of the peer's log is unknown, so only one message with entries is sent at a time. ``behind`` means that the
+    peer lacks entries which this log no longer holds. ``sent_commit`` is the commit index in the latest message,
+    which was sent at ``sent_at``. A caller on the peer waits for the entries up to ``awaited``.
     """
 
-    __slots__ = ("awaited", "behind", "in_flight", "in_flight_bytes", "probing", "sent_at", "sent_commit")
+    __slots__ = ("_delays", "awaited", "behind", "in_flight", "in_flight_bytes", "probing", "sent_at", "sent_commit")
 
     def __init__(self) -> None:
         self.behind = False
         self.sent_commit = self.awaited = 0
         self.sent_at = -inf
+        self._delays: deque[tuple[float, float]] = deque(maxlen=DELAY_SAMPLES)
         self.restart()
 
     def restart(self) -> None:
         """Forget the messages in flight, and start probing for the end of the peer's log."""
-        self.in_flight: deque[tuple[int, int]] = deque()
+        self.in_flight: deque[tuple[int, int, float]] = deque()
         self.in_flight_bytes = 0
         self.probing = True
 
     def sent(self, last: int, size: int) -> None:
         """Record that ``size`` bytes of entries, up to index ``last``, were sent in one message."""
-        self.in_flight.append((last, size))
+        self.in_flight.append((last, size, self.sent_at))
         self.in_flight_bytes += size
 
-    def acknowledged(self, index: int) -> None:
+    def acknowledged(self, index: int, now: float) -> None:
         """Record that the entries up to ``index`` are on the peer's disk."""
         self.probing = False
+        if self.in_flight and self.in_flight[0][0] <= index:
+            self._delays.append((now, now - self.in_flight[0][2]))
         while self.in_flight and self.in_flight[0][0] <= index:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
+
+    def delay(self, now: float) -> float:
+        """Return the usual seconds from sending entries to their acknowledgement, or the present wait if longer.
+
+        Return infinity while the peer is catching up.
+        """
+        if self.probing or self.behind or not self.open:
+            return inf
+        recent = sorted(delay for at, delay in self._delays if now - at < DELAY_KEPT_SECONDS)
+        usual = recent[(len(recent) - 1) // 2] if recent else 0.0
+        return max(usual, now - self.in_flight[0][2]) if self.in_flight else usual
 
     @property
     def open(self) -> bool:

@@ -9,5 +9,6 @@
 - ``roundtrips`` measures the round trips to the peers and derives the election timeout.
 - ``handover`` transfers leadership to another voter.
 - ``reads`` confirms leadership for linearizable reads (ReadIndex).
+- ``leases`` keeps this member's read lease, and grants leases to the others.
 - ``installation`` continues the log after a snapshot.
 """

@@ -26,7 +26,7 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
     address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
     if stored.voters and len(stored.all) == 1 and config.address not in stored:
         # The address of a sole member can change freely, since no other member has stored the old one.
-        stored = Members(stored.index, tuple(replace(member, address=config.address) for member in stored))
+        stored = replace(stored, all=tuple(replace(member, address=config.address) for member in stored))
         log.found(stored)
         log.set_meta(RENAMED, b"1")
     elif address != config.address:

@@ -43,6 +43,7 @@ class Installation:
     def halt(self) -> None:
         """Mark the database file as unreliable, which stops the delivery of entries until a snapshot is installed."""
         self.halted = True
+        self._replica.read_lease.end()
         self._leave_leading()
 
     def set_stuck(self, index: int) -> None:
@@ -71,6 +72,7 @@ class Installation:
             self._raft.log.set_meta(REPLACED, b"%d" % self._raft.last_index)
         self._raft.log.sync()
         self.in_progress = True
+        self._replica.read_lease.end()
         return True
 
     def done(self, index: int, term: int) -> None:

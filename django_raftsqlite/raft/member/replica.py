@@ -23,6 +23,7 @@ from .elections import Elections, PreVote
 from .founding import Founding
 from .handover import Handover, Reluctance
 from .installation import Installation
+from .leases import Grants, ReadLease
 from .membership import Membership
 from .reads import Done, ReadIndex, ReadRounds
 from .roundtrips import Pings, RoundTrips
@@ -48,9 +49,9 @@ class Replica:
     entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     The public parts are ``admission``, ``founding`` and ``membership`` (the cluster's members), ``handover``
-    (leadership transfer), ``installation`` (snapshots) and ``condition`` (the member's visible state). Sessions, the
-    outbox, elections, reads and pings are private. A message that promises durability is only sent after
-    :meth:`flush` or :meth:`tick` has synced the log.
+    (leadership transfer), ``installation`` (snapshots), ``read_lease``, ``grants`` and ``holders`` (read leases), and
+    ``condition`` (the member's visible state). Sessions, the outbox, elections, reads and pings are private. A
+    message that promises durability is only sent after :meth:`flush` or :meth:`tick` has synced the log.
 
     ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the current
     role, term, leader or members. Proposals and reads do not set the flag. The driver resets the flag.
@@ -138,6 +139,11 @@ class Replica:
             round_trips=self._round_trips,
             replica=self,
         )
+        self.read_lease = ReadLease(config.address, self._raft, self.installation)
+        self.grants = Grants(
+            config.address, self._raft, self._peers, membership=self.membership, round_trips=self._round_trips
+        )
+        self.holders = self._raft.holders
         self.condition = MemberCondition(
             config,
             self._raft,
@@ -461,7 +467,7 @@ class Replica:
         call :meth:`announce` to send the followers the new commit index.
         """
         self._outbox.settle()
-        if self._work or self._raft.commit_may_advance() or self._can_apply():
+        if self._raft.commit_may_advance() or self._work or self._can_apply():
             self._work = False
             self._elections.gate()
             self._raft.doTick(0.0)
@@ -539,6 +545,7 @@ class Replica:
 
     def close(self) -> None:
         """Fail pending reads and sync the log. The log stays open, for the owner to close."""
+        self.read_lease.end()
         self._reads.fail()
         self._peers.clear()
         self._outbox.clear()

@@ -160,7 +160,8 @@ class RaftLog(Journal):  # type: ignore[misc]
     log was opened.
 
     After one method has raised LogFault, all others raise LogFault too. Only one thread uses an instance. ``synced``
-    is called with the duration of each fsync in seconds.
+    is called with the duration of each fsync in seconds. ``changed`` is called after each new entry, term or commit
+    index, before any message can tell of it.
     """
 
     def __init__(
@@ -177,6 +178,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.full = False  # The fault is only a lack of space. That is never so after a failed fsync.
         self.dirty = False
         self.synced: Callable[[float], object] = lambda _seconds: None
+        self.changed: Callable[[], object] = lambda: None
         self._tail_bytes = tail_bytes
         self._tail_entries = tail_entries
         self._tail: dict[int, Entry] = {}
@@ -412,6 +414,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             self.set_meta(_MILESTONES, self._packed_milestones())
         self._remember((command, idx, term))
         self._track_special_entry(command, idx)
+        self.changed()
 
     def _track_special_entry(self, command: bytes, idx: int) -> None:
         """Update the configurations or motions if the new entry is a configuration or a motion."""
@@ -662,6 +665,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.set_meta("term", b"%d" % term)
         self.set_meta("vote", (votedForNodeId or "").encode())
         self._term, self._vote = term, votedForNodeId
+        self.changed()
 
     def getCurrentTerm(self) -> int:  # noqa: N802, RUF100
         """Return the newest term that this member has seen."""
@@ -674,6 +678,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803, RUF100
         """Advance the commit index in memory. :meth:`note_commit` stores the index on disk."""
         self._commit = max(self._commit, raftCommitIndex)
+        self.changed()
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802, RUF100
         """Return the highest index that is known to be committed and is on this disk (audit R11)."""

@@ -13,6 +13,7 @@ from django_raftsqlite import TransactionConflict, notices, reads
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.gateway.connections import serializable
 from django_raftsqlite.keys import Namespace
+from tests.support.nodes import eventually
 
 IsolationLevel = IntEnum("IsolationLevel", "READ_UNCOMMITTED READ_COMMITTED REPEATABLE_READ SERIALIZABLE")
 
@@ -89,3 +90,18 @@ def test_a_services_own_transaction_is_serializable(read_committed, elsewhere):
 def test_the_compatibility_with_postgresql_reads_at_the_level_current_unless_another_is_named() -> None:
     assert configured(compatibility="postgresql") == (True, "CONCURRENT", "current")
     assert configured(compatibility="postgresql", reads="leader")[2] == "leader"
+
+
+def test_current_reads_in_a_transaction_are_answered_by_the_lease_and_see_each_commit(read_committed, elsewhere):
+    node = connection.connection.node
+
+    def is_answered_by_lease():
+        before = node.figures()["counters"]["current_by_lease"]
+        Account.objects.count()
+        return node.figures()["counters"]["current_by_lease"] > before
+
+    with reads("current"), transaction.atomic():
+        eventually(is_answered_by_lease, "the lease answers")
+        before = Account.objects.count()
+        elsewhere(lambda: Account.objects.create(name="new"))
+        assert Account.objects.count() == before + 1

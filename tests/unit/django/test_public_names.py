@@ -243,6 +243,8 @@ METRICS = """
     raftsqlite_commit_seconds
     raftsqlite_lease_wait_seconds
     raftsqlite_read_barrier_seconds
+    raftsqlite_current_reads_total by
+    raftsqlite_read_lease_wait_seconds
     raftsqlite_rebases_total
     raftsqlite_conflicts_total
     raftsqlite_dropped_writes_total

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgpack
 
@@ -16,6 +17,7 @@ from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS, Leader
 from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
 from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn, TurnDenied
 from django_raftsqlite.node.cluster.member_reports import MemberReports
+from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
 from django_raftsqlite.node.cluster.staleness import Staleness
 from django_raftsqlite.node.exactly_once import Origin
 from django_raftsqlite.node.messages import Message
@@ -135,6 +137,7 @@ class Cluster:
                 log_time=LogTime(lambda: int(self.now * 1000)),
                 deadline_clock=DeadlineClock(0.0),
                 health=self.health[a],
+                read_lease=ReadLeaseClient(self.ports[a], Mock(), Mock()),
             )
             for a in MEMBERS
         }

@@ -80,6 +80,12 @@ def test_a_configuration_is_read_as_it_was_written() -> None:
     assert Members.decode(7, members.encode()) == Members(7, members.all)
 
 
+def test_the_length_of_read_leases_outlasts_changes_and_is_written_only_if_there_is_one() -> None:
+    assert {len(row) for row in msgpack.unpackb(known().encode())} == {3}
+    members = Members(1, known().all, 160).add("d", learner=True).remove("a").at({})
+    assert Members.decode(7, members.encode()).read_lease_ms == 160
+
+
 @pytest.mark.parametrize(
     "rows",
     [
@@ -91,6 +97,10 @@ def test_a_configuration_is_read_as_it_was_written() -> None:
         [["b", "voter", ONE], ["a", "voter", TWO]],
         [["a", "voter", ONE], ["a", "voter", TWO]],
         [["a", "voter"]],
+        [["a", "voter", ONE, -1]],
+        [["a", "voter", ONE, [160]]],
+        [["a", "voter", ONE, 160, 160]],
+        [["a", "voter", ONE, 160], ["b", "voter", TWO]],
         [[f"{n:03}", "voter", ONE] for n in range(MAX_MEMBERS + 1)],
         5,
     ],

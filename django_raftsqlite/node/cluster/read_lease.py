@@ -1,0 +1,76 @@
+"""The requests with which a node gets, renews and returns its read lease. They travel with read barriers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from ...common.protocols import READ_LEASES_SINCE
+from ...raft.driver import RaftDriver
+from ...raft.member.leases import LEASE_MS
+from ..messages import Host, Message
+
+RENEW_SECONDS = 0.4 * LEASE_MS / 1000
+"""The interval at which a lease that is in use is renewed."""
+RETURN = "node.lease_returned"
+
+
+class Page(Protocol):
+    """The shared memory in which the node's processes see the lease; see :class:`~..attach.lease_page.PageWriter`."""
+
+    @property
+    def valid(self) -> bool: ...
+
+    def was_used(self) -> bool: ...
+
+
+class ReadLeaseClient:
+    """The part that lets a read barrier ask for a read lease, and renews the lease while processes read under it.
+
+    ``wanted`` makes the next barrier ask, and ``renew`` must start such a barrier. Owned by the loop thread.
+    """
+
+    def __init__(self, host: Host, driver: RaftDriver, page: Page) -> None:
+        self._host = host
+        self._driver = driver
+        self._page = page
+        self.renew: Callable[[], object] = lambda: None
+        self.wanted = False
+        self._asking = self._ever_asked = self._watching = False
+
+    def begin_barrier(self, *, healthy: bool) -> None:
+        """Decide whether the barrier that is about to be sent for the first time asks for a lease."""
+        self._asking = self.wanted and healthy and self._host.protocol_used >= READ_LEASES_SINCE
+        self.wanted = False
+        if self._asking:
+            self._ever_asked = True
+            self._driver.read_lease.request()
+
+    @property
+    def asks(self) -> bool:
+        """Whether the barrier in flight asks for a lease."""
+        return self._asking and self._driver.read_lease.requested
+
+    def on_answer(self, message: Message) -> None:
+        """Take the lease that the leader may have granted with its answer to the barrier in flight."""
+        if "lease" in message and self.asks:
+            self._driver.read_lease.accept(*message["lease"])
+            self._watch()
+
+    def end(self) -> bool:
+        """End the lease, and return whether the leader should be told so."""
+        if self._ever_asked:
+            self._driver.read_lease.end()
+        return self._ever_asked
+
+    def _watch(self) -> None:
+        if not self._watching:
+            self._watching = True
+            self._driver.loop.call_later(RENEW_SECONDS, self._renew_if_used)
+
+    def _renew_if_used(self) -> None:
+        self._watching = False
+        if self._page.valid:
+            self._watch()
+            if self._page.was_used():
+                self.renew()

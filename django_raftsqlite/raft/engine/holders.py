@@ -1,0 +1,134 @@
+"""A leader's record of the members that hold a read lease, without which the leader commits nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from math import inf
+
+from ...common.clock import boottime
+from ..members import Member, Members
+
+CLOCK_MARGIN = 1.25
+"""The largest ratio between the rates of two members' clocks for which read leases are safe."""
+FREE_WAIT_SECONDS = 0.02
+"""The time for which a holder may delay each commit without adding to its debt."""
+MAX_DEBT_SECONDS = 0.1
+"""The debt at which a holder is barred from leases."""
+FORGIVEN_SHARE = 0.05
+"""The seconds of debt that are forgiven in each second."""
+FIRST_BAR_SECONDS, MAX_BAR_SECONDS = 0.5, 30.0
+"""The shortest and the longest bar. A bar is twice as long as the last one, unless that ended MAX_BAR_SECONDS ago."""
+
+
+@dataclass(eq=False, slots=True)
+class _Holder:
+    """A member that holds or has held a lease. Times are those of the leader's clock.
+
+    ``inherited`` means that the member may hold a lease from an earlier leader. The member's debt, which is the time
+    that it has cost writers, is forgiven at ``solvent_at``.
+    """
+
+    member: Member
+    until: float = -inf
+    inherited: bool = False
+    solvent_at: float = -inf
+    barred_until: float = -inf
+    bar: float = 0.0
+
+
+class Holders:
+    """The read leases that a leader must honor: an entry is committed only when every holder has acknowledged it.
+
+    Holders are known by the ids of their logs, and stay in the record when they leave the configuration. ``match``
+    returns the last index that a member has acknowledged in this term. ``delayed`` is called with the seconds for
+    which an entry that a majority had stored was not committed.
+
+    A holder that keeps writers waiting is barred from new leases for a while. Only the loop thread uses an instance.
+    """
+
+    def __init__(self, match: Callable[[Member], int]) -> None:
+        self._match = match
+        self.delayed: Callable[[float], object] = lambda _seconds: None
+        self._holders: dict[bytes, _Holder] = {}
+        self._late: list[_Holder] = []  # The holders that lack the entry `_held`, for which writers wait `_since`.
+        self._held, self._since = 0, 0.0
+
+    def inherit(self, configurations: Iterable[Members], own_id: bytes) -> None:
+        """Begin a term, in which every other member of ``configurations`` may hold a lease from an earlier leader.
+
+        Such a lease was requested before this election, so it ends within one lease's length from now.
+        """
+        now = boottime()
+        self._late = []
+        self._holders = {
+            member.id: _Holder(member, now + members.read_lease_ms / 1000 * CLOCK_MARGIN, inherited=True)
+            for members in configurations
+            for member in members
+            if members.read_lease_ms and member.id not in (b"", own_id)
+        }
+
+    def answered(self, member_id: bytes) -> None:
+        """Record that a member has answered in this term, and has therefore ended any lease of an earlier term."""
+        holder = self._holders.get(member_id)
+        if holder is not None and holder.inherited:
+            holder.until, holder.inherited = -inf, False
+
+    def grant(self, member: Member, seconds: float) -> bool:
+        """Record a lease of ``seconds`` on the holder's clock, and return True; or False if the member is barred."""
+        now = boottime()
+        holder = self._holders.setdefault(member.id, _Holder(member))
+        if now < holder.barred_until:
+            return False
+        holder.member, holder.until, holder.inherited = member, now + seconds * CLOCK_MARGIN, False
+        return True
+
+    def release(self, member_id: bytes) -> None:
+        """Record that a member has ended its lease."""
+        if member_id in self._holders:
+            self._holders[member_id].until = -inf
+
+    def holds(self, member: Member) -> bool:
+        """Return whether a member may hold a lease."""
+        return member.id in self._holders and boottime() < self._holders[member.id].until
+
+    def lacking(self, index: int) -> list[_Holder]:
+        """Return the holders that keep the entry ``index`` from being committed."""
+        if not self._holders:
+            return []
+        now = boottime()
+        return [each for each in self._holders.values() if now < each.until and self._match(each.member) < index]
+
+    def permit(self, index: int) -> bool:
+        """Return whether the entry ``index``, which a majority has stored, may be committed; 0 means no entry.
+
+        The leader calls this after every event, which lets the method measure the waits.
+        """
+        before, late = self._late, self.lacking(index)
+        if before or late:
+            now, same = boottime(), index == self._held
+            for holder in before:
+                if not (same and holder in late):
+                    self._charge(holder, now)
+            if before and not (same and late):
+                self.delayed(now - self._since)
+            if not (same and before):
+                self._held, self._since = index, now
+            self._late = late
+        return not late
+
+    @property
+    def seconds_left(self) -> float:
+        """The longest time for which the holders can still delay the entry that waits for them; infinite if none."""
+        return max(holder.until for holder in self._late) - boottime() if self._late else inf
+
+    def _charge(self, holder: _Holder, now: float) -> None:
+        """Add a wait that has ended to the holder's debt. Bar the holder if the debt is too high or it never came."""
+        debt = max(now - self._since - FREE_WAIT_SECONDS, 0.0)
+        holder.solvent_at = max(holder.solvent_at, now) + debt / FORGIVEN_SHARE
+        expired = -inf < holder.until <= now and not holder.inherited
+        if expired or (holder.solvent_at - now) * FORGIVEN_SHARE > MAX_DEBT_SECONDS:
+            again = now - holder.barred_until < MAX_BAR_SECONDS
+            if now >= holder.barred_until:
+                holder.bar = min(2 * holder.bar, MAX_BAR_SECONDS) if again else FIRST_BAR_SECONDS
+            holder.barred_until, holder.solvent_at = now + holder.bar, now
