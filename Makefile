@@ -136,8 +136,8 @@ bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed,
 bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower.
 	$(BIN)/python -m benchmarks.round_trips
 
-simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2 SHOP=1; SEED=17 TRACE=1 for one of them.
-	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
+simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2 SHOP=1 LEASES=1; SEED=17 TRACE=1 for one of them.
+	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(LEASES),--leases) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
 oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, compared with PostgreSQL: SEEDS=2000 START=0, or SEED=17.

@@ -26,7 +26,9 @@ from .postgresql import PostgresqlGroup
 
 POSTGRESQL = "PostgreSQL"
 OPTIONS: dict[str, dict[str, str]] = {
+    "postgresql-like": {"compatibility": "postgresql"},
     "local": {},
+    "current": {"reads": "current"},
     "request": {"reads": "request"},
     "leader": {"reads": "leader"},
     "immediate": {"transaction_mode": "IMMEDIATE"},

@@ -36,8 +36,8 @@ from .visitors import MIXES
 
 CONTENDERS = (POSTGRESQL, *OPTIONS)
 RACES = {
-    ("browse", "shop", "rush", "alone"): (POSTGRESQL, "local", "request", "leader"),
-    ("waiting", "locked"): (POSTGRESQL, "local", "concurrent", "read-committed"),
+    ("browse", "shop", "rush", "alone"): (POSTGRESQL, "postgresql-like", "local", "request", "leader"),
+    ("waiting", "locked"): (POSTGRESQL, "postgresql-like", "local", "concurrent", "read-committed"),
 }
 """The contenders in each group of mixes, unless the command line names others."""
 IDLE_LIMIT = 2.0

@@ -76,6 +76,11 @@ class Target(NamedTuple):
 
 
 TARGETS = (
+    Target(Case("browse", 0.5), "postgresql-like", 1.5),
+    Target(Case("browse", 2), "postgresql-like", 2.0),
+    Target(Case("shop", 0.5), "postgresql-like", 1.0),
+    Target(Case("shop", 2), "postgresql-like", 0.9),
+    *(Target(Case("rush", trip), "postgresql-like", 0.55) for trip in (0.5, 2)),
     *(Target(Case(mix, trip), "leader", 0.7) for mix in ("browse", "shop") for trip in (0.5, 2)),
     Target(Case("browse", 0.5), "request", 1.05),
     Target(Case("browse", 2), "request", 1.35),

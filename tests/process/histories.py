@@ -38,6 +38,8 @@ lasts, and of operations before which the connection is closed.
 SURELY_NOT = (TransactionConflict, Unavailable, LeaseTimeout, HostLost)
 """The errors that, according to the documentation, guarantee that nothing was executed."""
 
+LINEARIZABLE = ("current", "leader")
+
 Add = Callable[[str, str], None]
 
 
@@ -101,6 +103,13 @@ class Histories:
         """Run one read-only operation. A thread that never writes keeps running while the writers are blocked."""
         if self._connected(text):
             rng.choices([self._look, self._audit], [3, 1])[0](text, rng)
+
+    def follow(self, text: str, rng: random.Random) -> None:
+        """Read at the level "current" for a while, often enough to keep the node's read lease."""
+        for number in range(40):
+            if self._connected(text):
+                self._look(f"{text}.{number}", rng, "current")
+            self._pause(0.03)
 
     def append(self, text: str, padding: int) -> bool:
         """Append once, in a transaction with ``padding`` extra bytes. Return whether the commit was acknowledged."""
@@ -229,10 +238,10 @@ class Histories:
 
         return self._run(text, steps, run, stale=stale, how=f"{atomic.__name__}: {', '.join(hows)}")
 
-    def _look(self, text: str, rng: random.Random) -> bool:
-        """Read one list, or several lists from one snapshot, at a random and possibly stale read level."""
+    def _look(self, text: str, rng: random.Random, chosen: Level | None = None) -> bool:
+        """Read one list, or several from one snapshot, by default at a random and possibly stale read level."""
         keys = self._keys(rng, rng.choice([1, 1, 3, 6]))
-        level: Level = rng.choice(LEVELS)
+        level: Level = chosen or rng.choice(LEVELS)
 
         def run(answers: dict[int, Any]) -> None:
             block: AbstractContextManager[object] = transaction.atomic() if len(keys) > 1 else reads(level)
@@ -240,7 +249,9 @@ class Histories:
                 for place, key in enumerate(keys):
                     answers[place] = read_list(key)
 
-        return self._run(text, [Read(key) for key in keys], run, stale=level != "leader", how=f"reads {level}")
+        return self._run(
+            text, [Read(key) for key in keys], run, stale=level not in LINEARIZABLE, how=f"reads {level}"
+        )
 
     def _move(self, text: str, rng: random.Random) -> bool:
         """Transfer money, and record the transfer as an event in the same transaction."""
@@ -275,7 +286,7 @@ class Histories:
             with reads(level):
                 answers[0] = balances() if at_once else _balances_one_by_one()
 
-        return self._run(text, [Audit()], run, stale=level != "leader", how=f"audit {level}")
+        return self._run(text, [Audit()], run, stale=level not in LINEARIZABLE, how=f"audit {level}")
 
 
 def _add(key: str, value: str) -> None:

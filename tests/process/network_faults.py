@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import shutil
+import signal
 import time
 from collections.abc import Iterable, Sequence
 
@@ -13,7 +14,16 @@ from .cluster import Cluster, ClusterNode, RemoteError, Worker, wait_until
 from .namespaces import Namespaces
 
 BASIC_FAULTS = ("isolate", "deafen", "mute", "bridge", "loss", "slow_link", "remove_while_cut_off")
-ALL_FAULTS = (*BASIC_FAULTS, "loss_everywhere", "lose_large_packets", "flap", "crash", "remove")
+ALL_FAULTS = (
+    *BASIC_FAULTS,
+    "loss_everywhere",
+    "lose_large_packets",
+    "flap",
+    "crash",
+    "remove",
+    "suspend",
+    "kill_host",
+)
 """The names of all faults. Each has a method in :class:`NetworkChaos`, named with a leading underscore."""
 
 FAULT_SECONDS = (2.0, 7.0)
@@ -38,7 +48,8 @@ class NetworkChaos(Chaos):
     rest = 0.7
 
     def __init__(self, cluster: Cluster, rng: random.Random, network: Namespaces) -> None:
-        super().__init__(cluster, rng, {"recorded": (2, 2, 2), "looking": (1, 1, 1)}, guests=True)
+        kinds = {"recorded": (2, 2, 2), "looking": (1, 1, 1), "following": (1, 1, 1)}
+        super().__init__(cluster, rng, kinds, guests=True)
         self._network = network
 
     def inject(self, fault: str) -> None:
@@ -124,6 +135,22 @@ class NetworkChaos(Chaos):
         victim.destroy()
         self._endure(others)
         self._boot(victim)
+
+    def _suspend(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
+        """Stop the hosting process for about as long as a read lease lasts, and then for long. The guest goes on."""
+        for seconds in (self._rng.uniform(0.05, 0.4), None):
+            victim.worker.pause()
+            if seconds is None:
+                self._endure(others)
+            else:
+                time.sleep(seconds)
+            victim.worker.signal(signal.SIGCONT)
+            self.wait_for_writes([victim])
+
+    def _kill_host(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
+        """Kill only the hosting process, so that the guest still sees the read lease."""
+        self._replace(victim, victim.worker)
+        self._endure(others)
 
     def _remove_while_cut_off(self, victim: ClusterNode, others: list[ClusterNode]) -> None:
         self._drop(self._links("isolate", victim))

@@ -13,12 +13,12 @@ from tests.process.cluster import ROOT
 def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path):
     chart = tmp_path / "chart.svg"
     options = ["--rounds=1", "--seconds=0.3", "--idle=0", f"--chart={chart}", f"--dir={tmp_path}"]
-    command = [sys.executable, "-m", "benchmarks.site", *options, "--mixes=browse,shop", "request"]
+    command = [sys.executable, "-m", "benchmarks.site", *options, "--mixes=browse,shop", "postgresql-like"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if "This benchmark needs root" in done.stderr:
         pytest.skip(done.stderr)
     assert done.returncode == 0, done.stderr
     assert "pages, 1 visitor, hosts 2 ms apart" in done.stdout
     assert done.stdout.count(" none ") == 4, "no request has failed"
-    assert "Raft: request" in ElementTree.parse(chart).getroot().itertext()
+    assert "Raft: postgresql-like" in ElementTree.parse(chart).getroot().itertext()
     assert list(tmp_path.iterdir()) == [chart]

@@ -18,7 +18,7 @@ from tests.support.deadlines import scaled
 from tests.support.history import Append, Audit, Read, Transfer
 from tests.support.seeds import SOAK
 
-from .cluster import Cluster
+from .cluster import Cluster, wait_until
 from .conftest import NewCluster
 from .keys import keys_until
 from .namespaces import Namespaces, NotAllowed
@@ -82,6 +82,7 @@ def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machi
     chaos: NetworkChaos, rng: random.Random, soak_seconds: float
 ) -> None:
     faults = ALL_FAULTS if SOAK else BASIC_FAULTS
+    wait_until("a read lease answers", lambda: any(each.call("reads_by_lease") for each in chaos.processes()))
     end = time.monotonic() + (soak_seconds if SOAK else 0)
     while not chaos.disturbed or time.monotonic() < end:
         for fault in rng.sample(faults, len(faults)):
@@ -92,9 +93,12 @@ def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machi
 
 
 @pytest.mark.skipif(not SOAK, reason="it tests the test above; make test-network runs it")
-def test_a_machine_that_is_cut_off_and_answers_leader_reads_by_itself_is_caught(chaos: NetworkChaos) -> None:
+@pytest.mark.parametrize("sabotage", ["sabotage_reads", "sabotage_leases"])
+def test_a_machine_that_is_cut_off_and_answers_leader_reads_by_itself_is_caught(
+    chaos: NetworkChaos, sabotage: str
+) -> None:
     for worker in chaos.processes():
-        worker.call("sabotage_reads")
+        worker.call(sabotage)
     for _ in range(3):
         chaos.inject("isolate")
     with pytest.raises(AssertionError, match=r"\d+ anomalies") as caught:

@@ -20,6 +20,7 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.dbapi.freshness import Level, SeenState
 from django_raftsqlite.node import registry
 from django_raftsqlite.notices import listen, notify
+from django_raftsqlite.raft.member.leases import ReadLease
 from django_raftsqlite.tokens import encode
 
 from . import fatal, histories
@@ -208,6 +209,18 @@ def sabotage_reads() -> None:
     histories.reads = lambda _level: reads("local")
 
 
+def sabotage_leases() -> None:
+    """Make this process's node keep each read lease for an hour. The checkers must detect this fault."""
+    accept = ReadLease.accept
+    ReadLease.accept = lambda self, _seconds, index: accept(self, 3600.0, index)
+
+
+def reads_by_lease() -> int:
+    """Return how many reads a read lease has answered under the node's present host."""
+    connection.ensure_connection()
+    return int(connection.connection.node.figures()["counters"]["current_by_lease"])
+
+
 def stop_load() -> None:
     """Stop the load, and wait until all of the load's threads have ended."""
     global _load
@@ -273,6 +286,8 @@ VERBS: dict[str, Callable[..., Any]] = {
         start_load,
         append,
         sabotage_reads,
+        sabotage_leases,
+        reads_by_lease,
         stop_load,
         count_up,
         stop_counting,

@@ -203,6 +203,9 @@ class Load:
         """Run a random operation of a typical application, and record the operation in the history."""
         self._histories.work(text, rng)
 
+    def _following(self, text: str, rng: random.Random) -> None:
+        self._histories.follow(text, rng)
+
     def _looking(self, text: str, rng: random.Random) -> None:
         """Run only a read operation of the recorded work."""
         self._histories.read(text, rng)

@@ -15,7 +15,8 @@ from .simulation import run
 def first_failure(protection: Protection, seeds: range) -> tuple[int, str] | None:
     """Return the first seed that fails without the protection, with the violation, or None if all seeds pass."""
     for seed in seeds:
-        scenario = scenarios.make(seed, shop=False)  # clients that wait for rows write less, and so find less
+        # Clients that wait for rows write less, and so find less.
+        scenario = scenarios.make(seed, shop=False, leases=protection.leases)
         if protection.needs is not None and all(fault.kind != protection.needs for fault in scenario.faults):
             continue
         violation = run(scenario, switched_off=protection.off).violation

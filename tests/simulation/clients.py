@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite.dbapi.connection import Connection
@@ -120,6 +121,15 @@ class Client:
             self.simulation.began(self)
             action(connection)
             self.simulation.finished(self)
+
+    @contextmanager
+    def at_default_level(self) -> Iterator[None]:
+        """Read at the level "current" in the block if the scenario has leases, as a READ COMMITTED site would."""
+        self._demanded = Freshness("current") if self.simulation.scenario.leases else LOCAL
+        try:
+            yield
+        finally:
+            self._demanded = LOCAL
 
     def note(self, text: str) -> None:
         self.simulation.world.note(f"{self.name}: {text}")
@@ -511,6 +521,19 @@ class Client:
         name = f"i{self.random.randrange(4)}"
         sql = self.random.choice([f"CREATE INDEX IF NOT EXISTS {name} ON done (k)", f"DROP INDEX IF EXISTS {name}"])
         self.unless_unavailable(sql, lambda: connection.cursor().execute(sql))
+
+
+class CurrentReader(Client):
+    """A client that only reads at the level "current", often enough to keep a read lease, and with some pauses."""
+
+    def _work(self, connection: Connection) -> None:
+        simulation, notes = self.simulation, self._share._backends._notes
+        while not simulation.winding_down:
+            simulation.world.sleep(self.random.expovariate(1 / (0.3 if self.random.random() < 0.02 else 0.015)))
+            simulation.began(self)
+            self._demanding_read(connection, Freshness("current"), dict(simulation.history.known))
+            simulation.finished(self)
+            simulation.history.leased_reads += notes.pop("current_by_lease", 0)
 
 
 def leave_to_the_dead(connection: Connection) -> None:

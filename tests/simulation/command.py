@@ -28,6 +28,7 @@ _COUNTED = (
     "failed",
     "unknown",
     "reads",
+    "leased",
     "entries",
     "elections",
     "snapshots",
@@ -75,7 +76,8 @@ def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking
     again = run(smallest, keep_trace=True)
     parts.append(f"{again.violation}, trace {again.digest}; its end:")
     parts += again.trace[-lines:]
-    parts.append(f"again: python -m tests.simulation --seed {scenario.seed}{' --shop' * scenario.shop} --trace")
+    flags = " --shop" * scenario.shop + " --leases" * scenario.leases
+    parts.append(f"again: python -m tests.simulation --seed {scenario.seed}{flags} --trace")
     return "\n".join(parts)
 
 
@@ -93,8 +95,9 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="with --seed: print the whole trace")
     parser.add_argument("--no-shrink", action="store_true", help="do not look for a smaller schedule of faults")
     parser.add_argument("--shop", action="store_true", help="mix both isolation levels in every seed")
+    parser.add_argument("--leases", action="store_true", help="read under read leases in every seed")
     options = parser.parse_args()
-    make = partial(scenarios.make, shop=options.shop or None)
+    make = partial(scenarios.make, shop=options.shop or None, leases=options.leases or None)
     if options.seed is not None:
         return _one(make(options.seed), trace=options.trace, shrinking=not options.no_shrink)
     end = options.start + (options.seeds or 10**9)

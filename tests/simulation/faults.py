@@ -223,6 +223,13 @@ class Faults:
     def _transfer(self, fault: Fault, machine: Machine) -> None:
         machine.hand_over()
 
+    def _desert(self, fault: Fault, machine: Machine) -> None:
+        """Cut a follower off without notice, and change the leader while the follower's read lease still lasts."""
+        leader = self._machine(-1)
+        if leader is not None and leader is not machine:
+            self._block_isolate(replace(fault, amount=0.5), machine)
+            leader.hand_over()
+
     # Disks
 
     def _slow_sync(self, fault: Fault, machine: Machine) -> None:

@@ -91,6 +91,9 @@ class GuestBackend:
     def read_barrier(self, *, timeout: float) -> None:
         self._call(lambda: self._host.read_barrier(timeout=timeout))
 
+    def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
+        return self._call(lambda: self._host.leasing_barrier(timeout=timeout))
+
     def staleness(self, limit: float, *, timeout: float) -> float:
         return self._call(lambda: self._host.staleness(limit, timeout=timeout))
 

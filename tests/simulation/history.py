@@ -36,6 +36,7 @@ class History:
         self.known: dict[int, Counter] = {}
         self.reads = 0
         self.demanding_reads = 0
+        self.leased_reads = 0
         self.conflicts = 0
         self.locked = self.written = self.stamped = 0
         self.replaced: dict[int, int] = defaultdict(int)

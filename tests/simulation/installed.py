@@ -22,11 +22,13 @@ from django_raftsqlite.dbapi import cooperative, transaction
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, host, process
+from django_raftsqlite.node.attach import lease_page
 from django_raftsqlite.node.integrity import note, suspect
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
 from django_raftsqlite.node.start import clock_file
 from django_raftsqlite.raft import driver
-from django_raftsqlite.raft.engine import pinned
+from django_raftsqlite.raft.engine import holders, pinned
+from django_raftsqlite.raft.member import leases
 from django_raftsqlite.raft.storage import flatfile
 from django_raftsqlite.raft.storage import log as raft_log
 from django_raftsqlite.sqlite import free_space
@@ -173,6 +175,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
                     put(module, name, getattr(threads, name))
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
+        for each in (holders, leases, lease_page, calls, process):
+            put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())
         for each in (host, calls, transaction, cooperative):
             put(each, "os", Substitute(each.os, getpid=lambda: world.process.pid, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))

@@ -35,6 +35,8 @@ T = TypeVar("T")
 
 OLD, NEW = (1, NEWEST - 1), (1, NEWEST)
 """The ranges of protocol versions that the old and the new release of the program support."""
+SLOWEST, FASTEST = 0.9, 1.125
+"""The extreme rates of the clocks that time read leases. Their ratio is the bound that docs/guarantees.md states."""
 
 
 class _FolderLock:
@@ -161,6 +163,8 @@ class Machine:
         self.reluctant = False
         self.old = simulation.scenario.upgrade
         self.wall = 0.0
+        # Most clocks are as slow or as fast as read leases allow.
+        self.lease_rate = simulation.chance(f"clock {number}").choice([SLOWEST, SLOWEST, 1.0, FASTEST, FASTEST])
         self.slow_apply = 0.0
         self.slow_sync = 0.0
         self.hindered = False
@@ -259,11 +263,17 @@ class Machine:
         # Each boot starts a new host process, which may be of a different kind.
         self.reluctant = self.simulation.scenario.reluctant and self.world.random.random() < 0.5
         self.process = process = Process(self.world, f"{self.address}.{self.boots}")
-        process.wall = self.wall
+        self.set_clocks(process)
         process.on_death = lambda: self.kill(process)
         process.after = lambda: self.simulation.checks.look(self)
         self.world.note(f"{self.address} boots")
         self.world.spawn(process, lambda: self._main(process), "main")
+
+    def set_clocks(self, process: Process) -> None:
+        """Give a new process the clocks of this machine."""
+        process.wall = self.wall
+        if self.simulation.scenario.leases:
+            process.lease_rate = self.lease_rate
 
     def _main(self, process: Process) -> None:
         host: Host | None = None
@@ -341,6 +351,9 @@ class Machine:
 
         def leave() -> None:
             host.end_turns()
+            if self.simulation.scenario.leases:
+                host._driver.call(host._health.stop, "the process exits")
+                self.world.sleep(0.001)
             deadline = self.world.now + STOP_TIMEOUT_SECONDS * (host.view.role == "leader")
             while self.world.now < deadline and host._driver._successor_is_missing:
                 self.hand_over()

@@ -20,8 +20,9 @@ class Protection:
     """One protection, with the patches that disable the protection and the tests that must then fail.
 
     ``seeds`` is the number of seeds, counted from 0, within which the simulation must find a violation; None if a
-    random search takes too long. If ``needs`` is given, only seeds with a fault of that kind are tried. ``directed``
-    names the tests that must fail, as "module::name" within ``tests``.
+    random search takes too long. If ``needs`` is given, only seeds with a fault of that kind are tried. With
+    ``leases``, the seeds read under read leases. ``directed`` names the tests that must fail, as "module::name"
+    within ``tests``.
     """
 
     name: str
@@ -32,6 +33,7 @@ class Protection:
     seeds: int | None = None
     directed: tuple[str, ...] = ()
     needs: str | None = None
+    leases: bool = False
 
     @contextmanager
     def off(self) -> Iterator[None]:
@@ -56,6 +58,7 @@ R, D, E, A, S, T, N = (
 )
 
 M, ROWS, IDS = "cluster.test_members", "simulation.test_row_locks", "simulation.test_ids"
+LEASES = "simulation.test_read_leases"
 
 PROTECTIONS = (
     Protection(
@@ -643,5 +646,68 @@ PROTECTIONS = (
             f"{IDS}::test_a_read_finds_the_row_that_made_an_insert_fail",
             f"{IDS}::test_a_read_finds_the_row_that_a_transaction_saw_before_its_rollback",
         ),
+    ),
+    Protection(
+        "read lease: commits wait",
+        "(design)",
+        "a commit waits for every holder of a read lease",
+        "a `current` read misses a write",
+        switches.commits_pass_holders,
+        directed=(f"{LEASES}::test_a_holder_that_is_cut_off_misses_no_write_and_delays_one",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: new leader",
+        "(design)",
+        "a new leader waits for the leases of earlier terms",
+        "a `current` read misses a write",
+        switches.earlier_leases_forgotten,
+        directed=(f"{LEASES}::test_a_new_leader_waits_for_a_holder_that_it_cannot_reach",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: late grant",
+        "(design)",
+        "a read lease counts from its request",
+        "a late grant revives a lease",
+        switches.late_grants_accepted,
+        directed=(f"{LEASES}::test_a_grant_that_arrives_late_gives_no_lease",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: old page",
+        "(design)",
+        "a new host ends the read lease of the old one",
+        "a worker reads under a dead host's lease",
+        switches.old_page_stays_valid,
+        directed=(f"{LEASES}::test_a_new_host_ends_the_lease_of_the_dead_one",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: clock rates",
+        "(design)",
+        "the leader allows for the rates of clocks",
+        "a slow clock prolongs a lease",
+        switches.clocks_trusted,
+        directed=(f"{LEASES}::test_a_holder_with_the_slowest_clock_misses_no_write",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: new term",
+        "(design)",
+        "a read lease ends with its term",
+        "a new leader commits past a holder",
+        switches.leases_outlive_terms,
+        directed=(f"{LEASES}::test_a_holder_that_has_answered_a_new_leader_has_no_lease",),
+        leases=True,
+    ),
+    Protection(
+        "read lease: removed leader",
+        "(design)",
+        "a leader that removes itself ends its read lease",
+        "its successor does not wait for it",
+        switches.removed_leader_keeps_lease,
+        directed=(f"{LEASES}::test_a_leader_that_removes_itself_ends_its_lease_before_the_removal_is_committed",),
+        leases=True,
     ),
 )

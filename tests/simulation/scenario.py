@@ -42,6 +42,7 @@ class Scenario:
     - ``unequal_disks``: crowded disks differ in their free space.
     - ``idle_snapshots``: in the end, a member returns to an idle cluster whose logs were truncated meanwhile.
     - ``shop``: most transactions lock shared rows, at both isolation levels.
+    - ``leases``: every process also reads at the level "current", and clock rates differ as much as that allows.
     """
 
     seed: int
@@ -81,6 +82,7 @@ class Scenario:
     unequal_disks: bool = False
     idle_snapshots: bool = False
     shop: bool = False
+    leases: bool = False
 
     def without(self, faults: set[int]) -> Scenario:
         """Return a copy of the scenario without the faults at the given positions."""
@@ -139,8 +141,10 @@ GENTLE = ("exit", "transfer", "kill_guest", "clock_jump", "back_up")
 """The kinds of fault that must cost no surviving transaction an id or a row lock."""
 
 
-def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool | None = None) -> Scenario:
-    """Return the scenario of a seed. Unless ``shop`` decides, three of ten have the shop."""
+def make(
+    seed: int, *, kinds: dict[str, int] | None = None, shop: bool | None = None, leases: bool | None = False
+) -> Scenario:
+    """Return the scenario of a seed. If ``shop`` or ``leases`` is None, three of ten seeds have that feature."""
     chance = random.Random(f"scenario {seed}")
     nodes = chance.choice([1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
     seconds = chance.choice([2.0, 4.0, 6.0])
@@ -262,7 +266,23 @@ def make(seed: int, *, kinds: dict[str, int] | None = None, shop: bool | None = 
     )
     if shop is None:
         shop = random.Random(f"shop {seed}").random() < 0.3
-    return _with_shop(scenario) if shop else scenario
+    if leases is None:
+        leases = random.Random(f"read leases {seed}").random() < 0.3
+    scenario = _with_shop(scenario) if shop else scenario
+    return _with_leases(scenario) if leases else scenario
+
+
+def _with_leases(scenario: Scenario) -> Scenario:
+    """Add readers under read leases, in guests too, and faults that are over before a lease is."""
+    chance = random.Random(f"lease faults {scenario.seed}")
+    kinds = ["kill", "exit", "block_isolate", "congest"] + ["transfer", "desert"] * (not scenario.spared)
+    faults = list(scenario.faults)
+    for kind in chance.choices(kinds, k=chance.choice([1, 3, 6])):
+        when, who = round(chance.uniform(0.0, scenario.seconds), 4), chance.choice([-1, *range(scenario.nodes)])
+        amount = 0.0 if kind == "kill" else round(chance.random(), 4)
+        faults.append(Fault(when, kind, who, amount=amount, lasts=round(chance.uniform(0.05, 0.4), 4)))
+    faults.sort(key=lambda fault: fault.at)
+    return replace(scenario, leases=True, guests=1, faults=tuple(faults))
 
 
 def _with_shop(scenario: Scenario) -> Scenario:

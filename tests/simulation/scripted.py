@@ -64,6 +64,7 @@ class Scripted(Simulation):
     def guest(self, machine: Machine) -> Process:
         """Return a new process that is attached to a machine's host."""
         machine.guests.append(Process(self.world, f"{machine.address}.guest{len(machine.guests)}"))
+        machine.set_clocks(machine.guests[-1])
         return machine.guests[-1]
 
     def let_pass(self, seconds: float) -> None:

@@ -89,10 +89,11 @@ class Shopper:
         counting = [self._invoice, self._invoice, self._save]
         others = [self._buy, self._get_or_create, self._transfer, self._book, self._work] * 2
         action: Any = self._random.choice([*counting, *others, self._cancel, self._watch])
-        if action in counting:
-            self._count(action)
-        else:
-            self._client.unless_unavailable(action.__name__, action)
+        with self._client.at_default_level():
+            if action in counting:
+                self._count(action)
+            else:
+                self._client.unless_unavailable(action.__name__, action)
 
     def _rows(self, sql: str, *parameters: Any) -> list[Any]:
         return self._connection.execute(sql, parameters).fetchall()

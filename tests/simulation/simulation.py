@@ -29,7 +29,7 @@ from tests.support.scratch import scratch_folder
 from .aftermath import Aftermath
 from .changes import Changes
 from .checks import Checks
-from .clients import SPARE, Client, leave_to_the_dead, set_up
+from .clients import SPARE, Client, CurrentReader, leave_to_the_dead, set_up
 from .disk import Disk
 from .faults import Faults
 from .guests import Share
@@ -62,6 +62,7 @@ class Report:
     failed: int = 0
     unknown: int = 0
     reads: int = 0
+    leased: int = 0
     entries: int = 0
     elections: int = 0
     snapshots: int = 0
@@ -172,12 +173,15 @@ class Simulation:
         for number in range(self.scenario.clients):
             client = Client(self, machine, process, share, number)
             self.world.spawn(process, client.run, f"client {number}")
+        if self.scenario.leases:
+            reader = CurrentReader(self, machine, process, share, self.scenario.clients)
+            self.world.spawn(process, reader.run, "reader")
 
     def begin_guest(self, machine: Machine) -> None:
         """Start a process that attaches to the machine's host."""
         self._names += 1
         guest = Process(self.world, f"{machine.address}.guest{self._names}")
-        guest.wall = machine.wall
+        machine.set_clocks(guest)
         machine.guests.append(guest)
         self._begin_when_there(machine, guest)
 
@@ -342,6 +346,7 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         failed=history.count(FAILED),
         unknown=history.count(UNKNOWN) + history.count("open"),
         reads=history.reads + history.demanding_reads,
+        leased=history.leased_reads,
         entries=simulation.checks.last_committed,
         elections=simulation.checks.elections,
         snapshots=simulation.checks.snapshots,

@@ -12,6 +12,7 @@ from django_raftsqlite.dbapi.pinning import Pins
 from django_raftsqlite.node.apply import speculation
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard
+from django_raftsqlite.node.attach.lease_page import PageWriter
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.cluster.aborts import Aborts
 from django_raftsqlite.node.integrity import divergence
@@ -21,12 +22,12 @@ from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
-from django_raftsqlite.raft.engine import consensus, outbox, progress
+from django_raftsqlite.raft.engine import consensus, holders, outbox, progress
 from django_raftsqlite.raft.engine import filter as filters
 from django_raftsqlite.raft.engine.consensus import Consensus
 from django_raftsqlite.raft.engine.filter import Filter
+from django_raftsqlite.raft.member import leases, replica
 from django_raftsqlite.raft.member import membership as changes
-from django_raftsqlite.raft.member import replica
 from django_raftsqlite.raft.member.elections import Elections
 from django_raftsqlite.raft.member.installation import Installation
 from django_raftsqlite.raft.member.reads import ReadIndex, ReadRounds
@@ -630,3 +631,44 @@ def pending_commits_unawaited() -> list[Patch]:
         (Executor, "_catch_up_with", lambda _executor, _seen: None),
         (speculation, "apsw", Substitute(speculation.apsw, SQLITE_CONSTRAINT=None)),
     ]
+
+
+def commits_pass_holders() -> list[Patch]:
+    return [(holders.Holders, "grant", lambda *_: True)]
+
+
+def earlier_leases_forgotten() -> list[Patch]:
+    inherit = holders.Holders.inherit
+    return [(holders.Holders, "inherit", lambda self, _configurations, own_id: inherit(self, [], own_id))]
+
+
+def late_grants_accepted() -> list[Patch]:
+    accept = leases.ReadLease.accept
+
+    def count_from_now(self: leases.ReadLease, seconds: float, index: int) -> None:
+        self.request()
+        accept(self, seconds, index)
+
+    return [(leases.ReadLease, "accept", count_from_now)]
+
+
+def old_page_stays_valid() -> list[Patch]:
+    return [(PageWriter, "_end_earlier_lease", lambda _self: None)]
+
+
+def clocks_trusted() -> list[Patch]:
+    return [(holders, "CLOCK_MARGIN", 1.0)]
+
+
+def leases_outlive_terms() -> list[Patch]:
+    follow = leases.ReadLease._follow_log
+
+    def in_any_term(self: leases.ReadLease) -> None:
+        self._term = self._raft.term
+        follow(self)
+
+    return [(leases.ReadLease, "_follow_log", in_any_term)]
+
+
+def removed_leader_keeps_lease() -> list[Patch]:
+    return [(leases.ReadLease, "_may_hold", lambda _self: True)]

@@ -31,7 +31,7 @@ class Process:
     ``rate`` and ``offset`` make the monotonic clock differ from that of every other process. ``wall`` is the error of
     the wall clock in seconds, and may be changed at any time. The process is stopped (SIGSTOP) until
     ``stalled_until``. Unless ``calls_left`` is None, the process completes that many system calls and dies during the
-    next.
+    next. ``lease_rate`` is the rate of the clock that times read leases, which a machine's processes may share.
     """
 
     def __init__(self, world: World, name: str) -> None:
@@ -43,7 +43,7 @@ class Process:
         self.stalled_until = 0.0
         self.calls_left: int | None = None
         self.offset = world.random.uniform(100.0, 100_000.0)
-        self.rate = world.random.uniform(0.97, 1.03)
+        self.rate = self.lease_rate = world.random.uniform(0.97, 1.03)
         self.wall = 0.0
         self.loop: Any = None
         self.connections: list[Any] = []
@@ -55,6 +55,10 @@ class Process:
     def monotonic(self) -> float:
         """Return the time of the process's monotonic clock, in seconds."""
         return self.offset + self.world.now * self.rate
+
+    def boottime(self) -> float:
+        """Return the time of the clock for read leases. Each process has its own offset, as in a time namespace."""
+        return self.offset + self.world.now * self.lease_rate
 
     def system_call(self) -> None:
         """Count a system call, during which the process may be killed. Raises Died."""
