@@ -155,10 +155,9 @@ def site(tmp_path: Path, debian: Path) -> Iterator[DebianSite]:
 def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianSite) -> None:
     site.version = "==0.3.0"
     site.follow_the_tutorial()
-    with requests_succeed(site, "the folder of 0.3.0"):
-        site.type(
-            f"venv/bin/pip install --upgrade django-raftsqlite; venv/bin/pip freeze >requirements.txt; {DEPLOY}"
-        )
+    for release in ("django-raftsqlite==0.4.0", "--upgrade django-raftsqlite"):
+        with requests_succeed(site, f"the folder of 0.3.0, with {release}"):
+            site.type(f"venv/bin/pip install {release}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")
     with requests_succeed(site, "the new folder"):
         site.type(f"cp -a machines ../old; venv/bin/python manage.py raft init {' '.join(site.machines)}")
         site.type(f"echo KEY=new >>machines/environment; {DEPLOY}")
