@@ -13,6 +13,7 @@ from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
 from ..sqlite.determinism.names import scan
+from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
 from ..sqlite.errors import POSTGRESQL_PREFIX
 from ..sqlite.tables import read_protocol
 from .reading import Readers
@@ -45,6 +46,12 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
         return
     status = node.status() if until is not None else _status_when_connected(node, timeout)
     unlike = status.get("unlike") or {}
+    if STEMMER in names and (STEMMER in unlike or status["stemmer"] != stemmer_version()):
+        raise NotSupportedError(
+            f"The node {unlike.get(STEMMER) or 'on this machine'} lacks this process's stemmer (snowballstemmer: "
+            f"{stemmer_version()}), so no write can use full-text search: install the same version everywhere, with "
+            'pip install "django-raftsqlite[search]", and restart the site.'
+        )
     _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
     for name in sorted(names & unlike.keys()):
         label = "'localtime'" if name == LOCAL_TIME else f"{name}()"

@@ -282,6 +282,7 @@ class NodeStatus(NodeMeasures):
     aborted: AbortedStatus | None
     differs: dict[str, str]
     unlike: dict[str, str]
+    stemmer: str
     leader: str | None
     leader_reachable: bool
     leader_silent: bool

@@ -15,7 +15,7 @@ from django.db import DataError, models
 
 from .. import exceptions
 from .containers import is_array, is_container, stored_array
-from .expressions import casts, containers, decimals, types
+from .expressions import casts, containers, decimals, search, types
 from .expressions.sql import Rewritten, fill, ordinary
 from .functions import casts as cast_functions
 from .functions import decimals as decimal_functions
@@ -34,8 +34,10 @@ def _target(field: Any) -> types.Type:
     return types.BIGINT if isinstance(field, models.AutoField) else types.type_of_field(field)
 
 
-def assigned(field: Any, value: Any, connection: Any) -> Any:
+def assigned(field: Any, value: Any, connection: Any) -> Any:  # noqa: PLR0911
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
+    if value is not None and (search_type := search.search_type(field)):
+        return search.stored(value, search_type, connection)
     if value is None or hasattr(value, "as_sql"):
         return None if value is None else assigned_expression(field, value)
     column = types.column_field(field)

@@ -20,7 +20,7 @@ from ..dbapi.capabilities import UpgradeUnfinished
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .containers import is_array
-from .expressions import collecting, decimals, types  # noqa: F401 - `collecting` fills the table
+from .expressions import collecting, decimals, search, types  # noqa: F401 - `collecting` fills the table
 from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
@@ -58,7 +58,7 @@ class Translating(django_compiler.SQLCompiler):
             for translation in translations:
                 if (found := translation(node, self)) is not None:
                     return found[0], list(found[1])
-        return super().compile(node)
+        return search.plain_call(node, self) or super().compile(node)
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
 from .containers import ContainerOperations
-from .expressions import types
+from .expressions import float4, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
 from .functions.decimals import from_sqlite
@@ -79,6 +79,8 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if type(expression) is Col:
             return super().get_db_converters(expression)
         found = types.type_of(expression)
+        if found == types.FLOAT and float4.is_real(expression):
+            return [float4.from_real]
         if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
             return self.converters_of(found)
         return super().get_db_converters(expression)

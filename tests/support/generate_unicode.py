@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from pathlib import Path
 
 TARGET = Path(__file__).parents[2] / "django_raftsqlite/postgresql/functions/data/unicode.json"
@@ -16,6 +17,7 @@ VERSION = 14.0
 """The Unicode version of glibc 2.35 and 2.36. Later characters count as unassigned."""
 ALPHABETIC_SINCE_15 = {0x0C04, 0x0F82, 0x0F83, 0x11080, 0x11081}
 LOWERCASE_SINCE_15 = {0x10FC, 0xA7F2, 0xA7F3, 0xA7F4, 0xAB69}
+SPACING_MARKS = {0x0F3E, 0x0F3F, 0x1B44, 0x1BAA, 0xA953}
 
 
 def properties(path: Path) -> Iterator[tuple[range, str]]:
@@ -53,6 +55,15 @@ def as_ranges(points: Iterable[int]) -> list[list[int]]:
     return runs
 
 
+def marks(data: dict[int, list[str]]) -> set[int]:
+    """Return what continues a word in a search: marks without width, and the unassigned gaps between them."""
+    found = set(SPACING_MARKS)
+    for point, following in pairwise(sorted(data)):
+        if data[point][2] in {"Mn", "Me"}:
+            found.update(range(point, following if data[following][2] in {"Mn", "Me"} else point + 1))
+    return found
+
+
 def tables(folder: Path) -> dict[str, list[list[int]]]:
     """Return the case mappings as pairs, and the classes as ranges."""
     data = characters(folder)
@@ -76,7 +87,7 @@ def tables(folder: Path) -> dict[str, list[list[int]]]:
         "lower": (derived["Lowercase"] - LOWERCASE_SINCE_15) | to_upper.keys(),
         "space": space,
         "punct": data.keys() - category("Cc") - space - alpha - digit,
-        "mark": category("Mn", "Me"),
+        "mark": marks(data),
     }
     return {
         "to_lower": [list(pair) for pair in to_lower.items()],

@@ -15,6 +15,7 @@ from ...common import files
 from ...raft.net.handshake import Difference, Hello
 from ...raft.net.history import FACT as HISTORY
 from ...sqlite.determinism.capabilities import LOCAL_TIME
+from ...sqlite.determinism.stemmer import STEMMER
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
 from .facts import EXTENSIONS, READ_EXTENSIONS
@@ -89,6 +90,7 @@ def _read(path: Path) -> frozenset[str]:
 def _computes(side: Hello) -> dict[str, str]:
     """Map each C library function, and the local time conversion, to a digest of its results on the given member."""
     found = dict(_pairs(side.facts.get("mathematics", "")))
+    found |= {STEMMER: side.facts[STEMMER]} if STEMMER in side.facts else {}
     return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
 
 
@@ -114,6 +116,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
         *_of_extensions(here, there),
         *_of_mathematics(here, there),
         *_of_local_time(here, there),
+        *_of_stemmers(here, there),
         *others.values(),
     ]
     # Another version of SQLite explains why its build differs, too.
@@ -126,6 +129,7 @@ def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Difference]]:
         "mathematics",
         "local time",
         "uses",
+        STEMMER,
         HISTORY,
         _CLUSTER_NAME,
         EXTENSIONS,
@@ -224,6 +228,17 @@ def _of_local_time(here: Hello, there: Hello) -> Iterator[Difference]:
         yield Difference(f"{same} on both: the cluster uses {what}", fatal=True)
     else:
         yield Difference(f"{same} on both, before a write uses {what}")
+
+
+def _of_stemmers(here: Hello, there: Hello) -> Iterator[Difference]:
+    ours, theirs = here.facts.get(STEMMER), there.facts.get(STEMMER)
+    if ours is None or theirs is None or ours == theirs:
+        return
+    same, what = "install the same snowballstemmer on both", f"{_on(there, theirs)}, {_on(here, ours)}"
+    if STEMMER in _used(here, there):
+        yield Difference(f"{same}: the cluster stores its stems, and it is {what}", fatal=True)
+    else:
+        yield Difference(f"{same}, before a write uses full-text search: it is {what}")
 
 
 def _used(here: Hello, there: Hello) -> set[str]:

@@ -21,6 +21,7 @@ import apsw
 from ...raft.net.handshake import MAX_FACT_LENGTH
 from ...sqlite.determinism import capabilities
 from ...sqlite.determinism.functions import Registrar
+from ...sqlite.determinism.stemmer import STEMMER, stemmer_version
 
 _OUR_REGISTRAR = "django_raftsqlite.configuration.sql.register_django_functions"
 """The name by which the handshake identifies this package's own function for registering Django's SQL functions.
@@ -50,6 +51,7 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
         "sqlite limits": _fitting(capabilities.limits(registrars)),
         "sqlite settings": _fitting(capabilities.settings(registrars)),
         "mathematics": capabilities.mathematics(),
+        STEMMER: stemmer_version(),
         "architecture": platform.machine(),
         "python": f"{sys.version_info.major}.{sys.version_info.minor}",
         "django": _package("django") or "none",

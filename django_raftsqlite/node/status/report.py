@@ -10,6 +10,7 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.members import Member, Role
+from ...sqlite.determinism.stemmer import stemmer_version
 from ..api import NodeConfig
 from ..apply.applier import Applier, Applying
 from ..cluster.aborts import Aborts
@@ -117,6 +118,7 @@ class Report:
             "aborted": self._aborts.latest,
             "differs": self._divergence.differs,
             "unlike": self._agreement.differing(view.connected),
+            "stemmer": stemmer_version(),
             "leader": view.leader,
             "leader_reachable": view.leader == self._config.address or view.leader in view.connected,
             "leader_silent": self._driver.leader_silent,

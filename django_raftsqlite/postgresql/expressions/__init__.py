@@ -4,12 +4,13 @@
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
 - ``casts`` converts between types, also where the branches of an expression differ.
 - ``text`` and ``times`` hold the lookups and functions on those types.
+- ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
 
 The compiler imports the rest. ``json`` holds the keys and lookups of JSON. For JSON and arrays, ``containers``
 converts and ``by_value`` compares. ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.
 """
 
-from . import casts, comparisons, decimals, numbers, text, times
+from . import casts, comparisons, decimals, float4, numbers, search, text, times
 
-__all__ = ["casts", "comparisons", "decimals", "numbers", "text", "times"]
+__all__ = ["casts", "comparisons", "decimals", "float4", "numbers", "search", "text", "times"]

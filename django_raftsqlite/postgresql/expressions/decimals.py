@@ -22,6 +22,7 @@ from django.db.models.sql import Query
 from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, translates
 from . import types
+from .float4 import is_real
 from .sql import Rewritten, Writer, argument, call, fill, ordinary, over
 from .types import number_of, rule_for, type_of
 
@@ -286,6 +287,8 @@ def to_decimal(node: Any, compiler: Any) -> Sql:
     kind = type_of(node).kind
     if kind in {"integer", "numeric"}:
         return exact(node, compiler)
+    if kind == "float" and is_real(node):
+        return call("pg1_real_decimal", ordinary(node, compiler))
     if kind == "float":
         return fill("pg1_decimal({0}, NULL)", ordinary(node, compiler))
     return fill("pg1_parse('numeric', {0})", ordinary(node, compiler))

@@ -13,12 +13,15 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from . import arrays, casts, decimals, json, numbers, regex, text, times
+from . import arrays, casts, decimals, json, numbers, regex, search, text, times, trigrams, unaccent
 
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
-_MODULES: Final[tuple[ModuleType, ...]] = (arrays, casts, decimals, json, numbers, regex, text, times)
+_MODULES: Final[tuple[ModuleType, ...]] = (
+    *(arrays, casts, decimals, json, numbers, regex, text, times),
+    *(search, trigrams, unaccent),
+)
 
 
 def register(registry: FunctionRegistry) -> None:

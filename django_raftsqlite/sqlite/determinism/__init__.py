@@ -7,5 +7,6 @@
 - ``extensions`` loads SQLite extensions and records the names that each extension registers.
 - ``names`` finds the functions, collations and modules that a connection has or a statement uses.
 - ``connections`` opens every connection to the database file, with this VFS and these functions.
+- ``stemmer`` knows the version of the stemmer that full-text search uses.
 - ``capabilities`` describes the remaining differences between machines, so that members can compare the descriptions.
 """

@@ -21,6 +21,7 @@ from ..entry import Parameters
 from ..text import MAX_CACHED_LENGTH, Token, tokens
 from .extensions import Extension
 from .functions import Registrar, register
+from .stemmer import STEMMER, STEMMING_FUNCTIONS
 
 LOCAL_TIME: Final = "localtime"
 
@@ -255,6 +256,8 @@ def c_functions_of_statement(sql: str, parameters: Parameters) -> frozenset[str]
     found = _calls(
         sql if len(sql) <= MAX_CACHED_LENGTH else sql[: MAX_CACHED_LENGTH // 2] + sql[-MAX_CACHED_LENGTH // 2 :]
     )
+    if len(sql) > MAX_CACHED_LENGTH and "pg1_" in sql and any(f"{name}(" in sql for name in STEMMING_FUNCTIONS):
+        found |= {STEMMER}
     if _DATE not in found:
         return found
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
@@ -270,6 +273,7 @@ _FUNCTIONS: Final = {
         f"pg1_{name}": _SAME.get(name, name)
         for name in ("acos", "asin", "cos", "cot", "exp", "ln", "power", "sin", "tan")
     },
+    **dict.fromkeys(STEMMING_FUNCTIONS, STEMMER),
     **dict.fromkeys(["date", "datetime", "julianday", "strftime", "time", "unixepoch"], _DATE),
 }
 _WRITTEN: Final = [f"{name}{space}(" for name in _FUNCTIONS for space in ("", " ")]

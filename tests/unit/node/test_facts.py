@@ -24,7 +24,7 @@ def test_all_that_a_replay_may_depend_on_is_told() -> None:
     told = handshake_facts([])
     assert told.keys() == {
         *("sqlite", "sqlite source", "sqlite build", "sqlite limits", "sqlite settings", "architecture", "functions"),
-        *("python", "django", "tz", "tzdata", "local time", "mathematics"),
+        *("python", "django", "tz", "tzdata", "local time", "mathematics", "stemmer"),
     }
     assert told["django"] == django.__version__
     assert all(told.values())

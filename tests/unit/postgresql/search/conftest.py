@@ -2,17 +2,10 @@
 
 import pytest
 
-from tests.support.postgresql import running_postgresql
+from tests.support.search_comparison import postgresql_with_extensions
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def oracle():
-    """A connection to a database with the locale C.UTF-8, pg_trgm and unaccent."""
-    psycopg = pytest.importorskip("psycopg")
-    with running_postgresql() as server:
-        client = {key.lower(): server.environment[f"PG{key}"] for key in ("HOST", "PORT", "USER", "PASSWORD")}
-        with psycopg.connect(**client, dbname="postgres", autocommit=True) as connection:
-            connection.execute("CREATE DATABASE search TEMPLATE template0 LOCALE 'C.UTF-8'")
-        with psycopg.connect(**client, dbname="search", autocommit=True) as connection:
-            connection.execute("CREATE EXTENSION pg_trgm; CREATE EXTENSION unaccent")
-            yield connection
+    with postgresql_with_extensions() as connection:
+        yield connection

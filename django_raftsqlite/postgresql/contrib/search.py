@@ -1,0 +1,126 @@
+"""The expressions and lookups of full-text search and trigrams that are more than the call of a function."""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import partial
+from typing import Any, Final
+
+from django.contrib.postgres import lookups, search
+from django.db.models.expressions import Col
+
+from ..expressions.casts import as_text
+from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, to_tsvector
+from ..expressions.sql import argument, call, fill
+from ..functions.search import headlines, queries, vectors
+from ..translations import Sql, translates
+
+_MAX_PATTERNS: Final = 16
+"""The most terms that SQLite looks for in a stored vector before it calls Python."""
+
+
+def _joined(joiner: str, parts: list[Sql]) -> Sql:
+    return joiner.join(sql for sql, _ in parts), [each for _, params in parts for each in params]
+
+
+@translates(search.SearchConfig)
+def _config(node: Any, compiler: Any) -> Sql:
+    return argument(node.config, compiler)
+
+
+@translates(search.SearchVector)
+def _vector(node: Any, compiler: Any) -> Sql:
+    texts = [fill("ifnull({0}, '')", argument(each, compiler, as_text)) for each in node.source_expressions]
+    sql = to_tsvector(configured(node.config, compiler), _joined(" || ' ' || ", texts))
+    return call("pg1_setweight", sql, argument(node.weight, compiler)) if node.weight else sql
+
+
+@translates(search.CombinedSearchVector)
+def _combined_vector(node: Any, compiler: Any) -> Sql:
+    return call("pg1_tsvector_concat", compiler.compile(node.lhs), compiler.compile(node.rhs))
+
+
+@translates(search.SearchQuery)
+def _query(node: Any, compiler: Any) -> Sql:
+    sql = call_by_name(node.function, node.source_expressions, compiler)
+    return computed(compiler, "tsquery_not", queries.negate, sql) if node.invert else sql
+
+
+@translates(search.CombinedSearchQuery)
+def _combined_query(node: Any, compiler: Any) -> Sql:
+    name, operator = ("tsquery_and", queries.AND) if node.connector == node.BITAND else ("tsquery_or", queries.OR)
+    sides = compiler.compile(node.lhs), compiler.compile(node.rhs)
+    return computed(compiler, name, partial(queries.combine, operator), *sides)
+
+
+@translates(search.SearchHeadline)
+def _headline(node: Any, compiler: Any) -> Sql:
+    *config, text, query = node.source_expressions
+    options = json.dumps(node.options, default=str)
+    with compiler.connection.wrap_database_errors:
+        headlines.read_options(options)
+    parts = argument(text, compiler), operand(query, compiler, "tsquery"), ("%s", [options])
+    return call("pg1_ts_headline", configured(next(iter(config), None), compiler), *parts)
+
+
+@translates(search.SearchVectorExact)
+def _match(node: Any, compiler: Any) -> Sql:
+    lhs, rhs = node.lhs, node.rhs
+    if isinstance(node, lookups.SearchLookup) and not isinstance(lhs.output_field, search.SearchVectorField):
+        lhs = search.SearchVector(lhs, config=getattr(rhs, "config", None))
+    if not isinstance(rhs, search.SearchQuery | search.CombinedSearchQuery):
+        rhs = search.SearchQuery(rhs, config=getattr(lhs, "config", None))
+    if node.bilateral_transforms:
+        rhs = node.apply_bilateral_transforms(rhs)
+    vector, query = cast(lhs, compiler, "tsvector"), compiler.compile(rhs.resolve_expression(compiler.query))
+    sql = call("pg1_ts_match", vector, query)
+    if isinstance(lhs, Col) and (text := constant(query)):
+        with compiler.connection.wrap_database_errors:
+            needed = _needed(queries.parse(text), vector)
+        if needed and len(needed[1]) <= _MAX_PATTERNS:
+            return fill("({0} AND {1})", needed, sql)
+    return sql
+
+
+def _needed(query: queries.Query | None, vector: Sql) -> Sql | None:
+    """Return a quick condition that each matching vector fulfills, or None if there is none."""
+    if isinstance(query, queries.Term):
+        # Without the opening quote, since GLOB is quickest if the first character is rare.
+        printed = vectors.quote(query.lexeme[:100])[1 : -1 if query.prefix or query.lexeme[100:] else None]
+        return fill("{0} GLOB {1}", vector, ("%s", ["*" + re.sub(r"[*?\[]", r"[\g<0>]", printed) + "*"]))
+    if not isinstance(query, queries.Chain):
+        return None
+    parts = [part for each in query.operands if (part := _needed(each, vector))]
+    if query.operator != queries.OR:
+        parts = parts[:3]
+    elif len(parts) < len(query.operands):
+        return None
+    joiner = " OR " if query.operator == queries.OR else " AND "
+    return fill("({0})", _joined(joiner, parts)) if parts else None
+
+
+_DISTANCES: Final[dict[type, str]] = {
+    search.TrigramDistance: "similarity",
+    search.TrigramWordDistance: "word_similarity",
+    search.TrigramStrictWordDistance: "strict_word_similarity",
+}
+_TESTS: Final[dict[type, str]] = {
+    lookups.TrigramSimilar: "(pg1_similarity({0}, {1}) >= 0.3)",
+    lookups.TrigramWordSimilar: "(pg1_word_similarity({1}, {0}, '0.6') > 0)",
+    lookups.TrigramStrictWordSimilar: "(pg1_strict_word_similarity({1}, {0}, '0.5') > 0)",
+}
+"""The SQL of each lookup, with the default threshold of pg_trgm."""
+
+
+@translates(*_DISTANCES)
+def _distance(node: Any, compiler: Any) -> Sql:
+    name = next(name for each, name in _DISTANCES.items() if isinstance(node, each))
+    return fill("pg1_real(1 - {0})", call_by_name(name, node.source_expressions, compiler))
+
+
+@translates(*_TESTS)
+def _similar(node: Any, compiler: Any) -> Sql:
+    template = next(template for each, template in _TESTS.items() if isinstance(node, each))
+    sides = node.process_lhs(compiler, compiler.connection), node.process_rhs(compiler, compiler.connection)
+    return fill(template, *sides)

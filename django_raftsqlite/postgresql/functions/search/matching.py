@@ -1,0 +1,128 @@
+"""The decision whether a document satisfies a query."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple, TypeAlias
+
+from ....exceptions import OperationalError
+from . import queries, vectors
+from .queries import AND, OR, PHRASE, Not, Query, Term
+
+Locate: TypeAlias = Callable[[Term], Collection[int] | None]
+"""A function that returns the positions of a term in a document, or None if the term occurs without positions."""
+
+
+MAX_STEPS: Final = 2_000_000
+"""The most tests of a term for the rank or the headline of one document."""
+
+
+class _Places(NamedTuple):
+    """Where a part of a phrase ends: at these positions, or if ``negated`` at all others. It spans ``width``."""
+
+    ends: Collection[int] = ()
+    negated: bool = False
+    width: int = 0
+
+    @property
+    def exist(self) -> bool:
+        return self.negated or bool(self.ends)
+
+
+def satisfies(query: Query, locate: Locate) -> bool:
+    """Return whether the document, in which ``locate`` finds terms, satisfies the query."""
+    if isinstance(query, Term):
+        positions = locate(query)
+        return positions is None or bool(positions)
+    if isinstance(query, Not):
+        return not satisfies(query.operand, locate)
+    if query.operator == PHRASE:
+        places = _places(query, locate)
+        return places is not None and places.exist
+    decisive = query.operator == OR
+    for operand in query.operands:
+        if satisfies(operand, locate) == decisive:
+            return decisive
+    return not decisive
+
+
+def _places(query: Query, locate: Locate) -> _Places | None:
+    """Return where a part of a phrase matches, or None if that is unknown for lack of positions."""
+    if isinstance(query, Term):
+        positions = locate(query)
+        return None if positions is None else _Places(positions)
+    if isinstance(query, Not):
+        places = _places(query.operand, locate)
+        return None if places is None else places._replace(negated=not places.negated)
+    left = _places(query.operands[0], locate)
+    for distance, operand in zip(query.distances[1:], query.operands[1:], strict=True):
+        if query.operator != OR and left is not None and not left.exist:
+            return _Places()
+        right = _places(operand, locate)
+        if query.operator != OR and right is not None and not right.exist:
+            return _Places()
+        left = None if left is None or right is None else _join(query.operator, distance, left, right)
+    return left
+
+
+def _join(operator: str, distance: int, left: _Places, right: _Places) -> _Places:
+    if operator == PHRASE:
+        width, shifts = left.width + distance + right.width, (distance + right.width, 0)
+    else:  # both sides begin at the same position
+        widths = [side.width if side.exist else 0 for side in (left, right)]
+        width = max(widths)
+        shifts = (width - widths[0], width - widths[1])
+    one, other = ({end + shift for end in side.ends} for side, shift in zip((left, right), shifts, strict=True))
+    # "a or b" is "not (not a and not b)".
+    either = operator not in {AND, PHRASE}
+    one_negated, other_negated = left.negated != either, right.negated != either
+    if one_negated and other_negated:
+        return _Places(one | other, not either, width)
+    return _Places(other - one if one_negated else one - other if other_negated else one & other, either, width)
+
+
+class Extent:
+    """The terms in a growing part of a document, for ranks and headlines, which test many such parts."""
+
+    def __init__(self, query: Query) -> None:
+        self._query = query
+        self._positions: dict[Term, list[int]] = {}
+        self._steps = 0
+
+    def clear(self) -> None:
+        """Begin another part."""
+        self._positions.clear()
+
+    def add(self, term: Term, position: int) -> None:
+        """Add an occurrence of a term."""
+        self._positions.setdefault(term, []).append(position)
+
+    def is_cover(self) -> bool:
+        """Return whether this part satisfies the query. Raises OperationalError after MAX_STEPS in all."""
+        if self._steps > MAX_STEPS:
+            raise too_many_matches()
+        return satisfies(self._query, self._locate)
+
+    def _locate(self, term: Term) -> Collection[int]:
+        self._steps += 1
+        return self._positions.get(term, ())
+
+
+def too_many_matches() -> OperationalError:
+    """Return the error for a rank or a headline that would take too long."""
+    return OperationalError("the search query matches one document in too many ways: search for fewer words")
+
+
+def matches(vector: str, query: str) -> bool:
+    """Implement the operator `@@`."""
+
+    def locate(term: Term) -> list[int] | None:
+        found: list[int] = []
+        for _, positions in vectors.find(vector, term.lexeme, term.prefix):
+            if not positions:
+                return None
+            found += [place for place in positions if positions[place] in term.weights] if term.weights else positions
+        return found
+
+    tree = queries.parse(query)
+    return tree is not None and satisfies(tree, locate)

@@ -1,0 +1,150 @@
+"""The type tsvector, which is stored as the text that PostgreSQL prints, such as `'cat':2A,5 'fat':1`."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from ....exceptions import DataError, OperationalError, ProgrammingError
+from .configurations import MAX_LEXEME_BYTES, configuration, is_too_long
+
+Positions = dict[int, str]
+"""The weight ("A" to "D") at each position of a lexeme, in the order of the positions."""
+
+MAX_POSITION: Final = 16383
+_MAX_POSITIONS: Final = 256
+_MAX_BYTES: Final = (1 << 20) - 1
+
+QUOTED: Final = r"'(?:[^'\\]|''|\\.)+'(?!')"
+"""A regular expression for a lexeme in quotes."""
+_ENTRY: Final = re.compile(rf"\s*({QUOTED}|(?:[^\s'\\]|\\.)(?:[^\s:\\]|\\.)*)(?::(\S*))?", re.ASCII | re.DOTALL)
+_POSITION: Final = re.compile(r"0*([1-9]\d*)(?:D\d*)*(?:([ABC*])\d*)?", re.ASCII | re.IGNORECASE)
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPE_IN_QUOTES: Final = re.compile(r"[\\'](.)", re.DOTALL)
+
+
+def quote(lexeme: str) -> str:
+    """Return a lexeme as it is printed in a vector or a query."""
+    return "'" + lexeme.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def unquote(text: str) -> str:
+    """Return the lexeme that a word of a vector or a query stands for."""
+    pattern, inner = (_ESCAPE_IN_QUOTES, text[1:-1]) if text[0] == "'" else (_ESCAPE, text)
+    return pattern.sub(r"\1", inner) if "\\" in inner or "'" in inner else inner
+
+
+def read_positions(text: str) -> Positions:
+    """Read positions as they are printed, such as "2A,5"."""
+    found = {}
+    for each in text.split(",") if text else ():
+        if each[-1] > "9":
+            found[int(each[:-1])] = each[-1]
+        else:
+            found[int(each)] = "D"
+    return found
+
+
+def parse(text: str) -> dict[str, Positions]:
+    """Read a vector in any form that PostgreSQL accepts. Raises ProgrammingError."""
+    vector: dict[str, Positions] = {}
+    end = 0
+    while entry := _ENTRY.match(text, end):
+        end, lexeme = entry.end(), unquote(entry[1])
+        if is_too_long(lexeme):
+            raise OperationalError(f"a word of a tsvector is longer than {MAX_LEXEME_BYTES} bytes")
+        positions = vector.setdefault(lexeme, {})
+        for each in () if entry[2] is None else entry[2].split(","):
+            if not (match := _POSITION.fullmatch(each)):
+                raise ProgrammingError(f'wrong position info in tsvector: "{text:.80}"')
+            position, weight = min(int(match[1][:6]), MAX_POSITION), (match[2] or "D").upper().replace("*", "A")
+            positions[position] = min(weight, positions.get(position, "D"))
+    if text[end:].strip(" \t\n\r\f\v"):
+        raise ProgrammingError(f'syntax error in tsvector: "{text:.80}"')
+    return {
+        lexeme: dict(sorted(positions.items())[:_MAX_POSITIONS]) if len(positions) > 1 else positions
+        for lexeme, positions in sorted(vector.items())
+    }
+
+
+def _print(entries: dict[str, str]) -> str:
+    """Print a vector, given the text of each lexeme's positions. Raises OperationalError if it is too large."""
+    text = " ".join([quote(lexeme) + (places and f":{places}") for lexeme, places in sorted(entries.items())])
+    if len(text) > _MAX_BYTES // 4:
+        size = 0
+        for lexeme, places in sorted(entries.items()):
+            size += len(lexeme.encode())
+            size += (size % 2 + 4 + 2 * places.count(",")) if places else 0
+        if size > _MAX_BYTES:
+            raise OperationalError(f"string is too long for tsvector ({size} bytes, max {_MAX_BYTES} bytes)")
+    return text
+
+
+def _print_weighted(vector: dict[str, Positions]) -> str:
+    return _print(
+        {
+            lexeme: ",".join([f"{position}{weight}" for position, weight in positions.items()]).replace("D", "")
+            for lexeme, positions in vector.items()
+        }
+    )
+
+
+def normalize(text: str) -> str:
+    """Implement the cast of text to tsvector."""
+    return _print_weighted(parse(text))
+
+
+def to_tsvector(config: str, text: str) -> str:
+    """Return the vector of a document."""
+    lexemes = configuration(config).lexemes(text)
+    entries: dict[str, str] = {}
+    for position, lexeme in enumerate(lexemes[: MAX_POSITION - 1], 1):
+        if lexeme not in entries:
+            entries[lexeme] = str(position)
+        elif lexeme and entries[lexeme].count(",") < _MAX_POSITIONS - 2:
+            entries[lexeme] += f",{position}"
+    for lexeme in set(lexemes[MAX_POSITION - 1 :]):
+        if lexeme not in entries:
+            entries[lexeme] = str(MAX_POSITION)
+        elif entries[lexeme].count(",") < _MAX_POSITIONS - 2:
+            entries[lexeme] += f",{MAX_POSITION}"
+    entries.pop("", None)
+    return _print(entries)
+
+
+def setweight(text: str, weight: str) -> str:
+    """Give all positions of a vector one weight."""
+    if not weight or weight[0] not in "ABCDabcd":
+        raise DataError(f'unrecognized weight: "{weight:.80}". Use "A", "B", "C" or "D"')
+    letter = weight[0].upper()
+    return _print_weighted({lexeme: dict.fromkeys(positions, letter) for lexeme, positions in parse(text).items()})
+
+
+def concatenate(left: str, right: str) -> str:
+    """Return the vector of two documents, in which the second continues after the last lexeme of the first."""
+    vector = parse(left)
+    offset = max((max(positions) for positions in vector.values() if positions), default=0)
+    for lexeme, added in parse(right).items():
+        positions = vector.setdefault(lexeme, {})
+        for position, weight in added.items():
+            if len(positions) < _MAX_POSITIONS:
+                positions.setdefault(min(position + offset, MAX_POSITION), weight)
+    return _print_weighted(vector)
+
+
+_parse_once = lru_cache(maxsize=2)(parse)
+"""The same for callers that change nothing, and ask for each term of a query."""
+
+
+def find(text: str, lexeme: str, prefix: bool) -> list[tuple[str, Positions]]:
+    """Return the entries of a printed vector that are this lexeme or begin with it, usually without parsing all."""
+    if "''" in text or "\\" in text or lexeme[0] in " :" or "'" in lexeme:
+        entries = _parse_once(text).items()
+        return [entry for entry in entries if (entry[0].startswith(lexeme) if prefix else entry[0] == lexeme)]
+    found = []
+    text, wanted, end = f" {text} ", f" '{lexeme}" if prefix else f" '{lexeme}'", 0
+    while (start := text.find(wanted, end)) >= 0 and (close := text.find("'", start + 2)) >= 0:
+        end = text.index(" ", close)
+        found.append((text[start + 2 : close], read_positions(text[close + 2 : end])))
+    return found
