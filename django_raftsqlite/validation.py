@@ -12,6 +12,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 
 from .checks import caches as cache_checks
 from .checks import node as node_checks
+from .checks import search as search_checks
 from .checks import settings as settings_checks
 from .checks import site as site_checks
 from .checks import storages as storage_checks
@@ -73,6 +74,7 @@ def check_alias(alias: str, settings_dict: dict[str, Any]) -> Messages:
     configuration = None if found else _configured(alias, settings_dict)
     if configuration is not None:
         found += settings_checks.of_alias(alias, settings_dict, configuration)
+        found += search_checks.of_stemmer(alias, settings_dict)
     return found
 
 

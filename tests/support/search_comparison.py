@@ -93,7 +93,10 @@ def combining(draw: Random) -> Case:
         values = [raw_query(draw) if draw.random() < 0.9 else "" for _ in range(1 if name == "tsquery_not" else 2)]
     else:
         values = [vector(draw), draw.choice("ABcD") if name == "setweight" else vector(draw)]
-    return same(f"{name}({', '.join('?' * len(values))})", *values)
+    theirs, _, ours, _ = same(f"{name}({', '.join('?' * len(values))})", *values)
+    if not name.startswith("tsquery"):  # these functions take printed vectors
+        ours = ours.replace("?", "pg1_tsvector(?)", 1 if name == "setweight" else 2)
+    return theirs, values, ours, values
 
 
 def matching(draw: Random) -> Case:

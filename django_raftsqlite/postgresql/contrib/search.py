@@ -13,11 +13,12 @@ from django.db.models.expressions import Col
 from ..expressions.casts import as_text
 from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, to_tsvector
 from ..expressions.sql import argument, call, fill
-from ..functions.search import headlines, queries, vectors
+from ..functions.search import headlines, queries
 from ..translations import Sql, translates
 
-_MAX_PATTERNS: Final = 16
-"""The most terms that SQLite looks for in a stored vector before it calls Python."""
+_MAX_TERMS: Final = 16
+"""The most terms that SQLite looks for in a stored vector, before or instead of a call of Python."""
+_PLAIN_LEXEME: Final = re.compile(r"[^ :'\\*?\[]{1,100}")
 
 
 def _joined(joiner: str, parts: list[Sql]) -> Sql:
@@ -75,29 +76,34 @@ def _match(node: Any, compiler: Any) -> Sql:
         rhs = node.apply_bilateral_transforms(rhs)
     vector, query = cast(lhs, compiler, "tsvector"), compiler.compile(rhs.resolve_expression(compiler.query))
     sql = call("pg1_ts_match", vector, query)
-    if isinstance(lhs, Col) and (text := constant(query)):
-        with compiler.connection.wrap_database_errors:
-            needed = _needed(queries.parse(text), vector)
-        if needed and len(needed[1]) <= _MAX_PATTERNS:
-            return fill("({0} AND {1})", needed, sql)
-    return sql
+    if not isinstance(lhs, Col) or not (text := constant(query)):
+        return sql
+    with compiler.connection.wrap_database_errors:
+        tree = queries.parse(text)
+    if tree is None or len(list(queries.terms(tree))) > _MAX_TERMS:
+        return sql
+    quick, is_exact = _by_patterns(tree, vector)
+    return quick if is_exact else fill("({0} AND {1})", quick, sql)
 
 
-def _needed(query: queries.Query | None, vector: Sql) -> Sql | None:
-    """Return a quick condition that each matching vector fulfills, or None if there is none."""
+def _by_patterns(query: queries.Query, vector: Sql) -> tuple[Sql, bool]:
+    """Return a condition without Python that each matching vector fulfills, and whether no other vector does."""
     if isinstance(query, queries.Term):
-        # Without the opening quote, since GLOB is quickest if the first character is rare.
-        printed = vectors.quote(query.lexeme[:100])[1 : -1 if query.prefix or query.lexeme[100:] else None]
-        return fill("{0} GLOB {1}", vector, ("%s", ["*" + re.sub(r"[*?\[]", r"[\g<0>]", printed) + "*"]))
-    if not isinstance(query, queries.Chain):
-        return None
-    parts = [part for each in query.operands if (part := _needed(each, vector))]
-    if query.operator != queries.OR:
-        parts = parts[:3]
-    elif len(parts) < len(query.operands):
-        return None
-    joiner = " OR " if query.operator == queries.OR else " AND "
-    return fill("({0})", _joined(joiner, parts)) if parts else None
+        if not _PLAIN_LEXEME.fullmatch(query.lexeme):
+            return ("1", []), False
+        # The first pattern is quick, since it begins with neither a space nor a quote, which every entry has.
+        quick, whole = (f"*{query.lexeme}*", f"* '{query.lexeme}" + ("*" if query.prefix else "'[: ]*"))
+        sql = fill("({0} GLOB {1} AND ' ' || {0} || ' ' GLOB {2})", vector, ("%s", [quick]), ("%s", [whole]))
+        return sql, not query.weights
+    if isinstance(query, queries.Not):
+        sql, is_exact = _by_patterns(query.operand, vector)
+        return fill("(NOT {0})", sql) if is_exact else ("1", []), is_exact
+    if query.operator == queries.PHRASE:  # in a phrase, "!a" matches also where "a" occurs elsewhere
+        terms = [_by_patterns(each, vector)[0] for each in query.operands if isinstance(each, queries.Term)]
+        return fill("({0})", _joined(" AND ", terms or [("1", [])])), False
+    parts = [_by_patterns(each, vector) for each in query.operands]
+    joined = _joined(" OR " if query.operator == queries.OR else " AND ", [sql for sql, _ in parts])
+    return fill("({0})", joined), all(is_exact for _, is_exact in parts)
 
 
 _DISTANCES: Final[dict[type, str]] = {

@@ -12,6 +12,7 @@ from django.db.models.expressions import CombinedExpression, TemporalSubtraction
 from ..functions.numbers import INTEGER_NAMES
 from ..translations import Sql, translates
 from . import decimals, types
+from .float4 import is_real
 from .sql import Rewritten, argument, by_django, call, fill, is_repeatable, ordinary, refusal
 from .types import MOMENTS, Type, type_of
 
@@ -44,6 +45,8 @@ def as_text(node: Any, compiler: Any) -> Sql:
     if kind == "json":
         return ordinary(functions.Cast(node, models.TextField()), compiler)
     sql = ordinary(node, compiler)
+    if kind == "float" and is_real(node):
+        sql = call("pg1_real_shortest", sql)
     if kind == "boolean":
         return fill("CASE {0} WHEN 1 THEN 'true' WHEN 0 THEN 'false' END", sql)
     if kind == "duration":

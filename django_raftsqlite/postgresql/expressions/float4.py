@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.db import models
 from django.db.models.expressions import CombinedExpression
 
-from ..functions.words import real
+from ..functions.words import shortest
 from ..translations import Sql, translates
 from . import types
 from .sql import Rewritten, call, ordinary
@@ -37,11 +37,8 @@ def is_real(node: Any) -> bool:
 
 
 def from_real(value: Any, _expression: Any, _connection: Any) -> Any:
-    """Convert a result as psycopg receives it: with the fewest digits that identify it in single precision."""
-    if value is None:
-        return None
-    single = real(value)
-    return next(short for digits in range(6, 10) if real(short := float(f"{single:.{digits}g}")) == single)
+    """Convert a result to the float that psycopg would return."""
+    return None if value is None else shortest(value)
 
 
 @translates(CombinedExpression)

@@ -67,6 +67,12 @@ def real(number: float) -> float:
     return rounded
 
 
+def shortest(number: float) -> float:
+    """Return the float with the fewest digits that identify a number in single precision, as PostgreSQL prints it."""
+    single = real(number)
+    return next(short for digits in range(6, 10) if real(short := float(f"{single:.{digits}g}")) == single)
+
+
 def strict(function: Callable[..., Any]) -> Callable[..., Any]:
     """Turn a function of texts into an SQL function, which reads numbers as text and returns NULL for any NULL."""
 

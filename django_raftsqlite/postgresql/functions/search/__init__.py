@@ -12,7 +12,7 @@ from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from ..words import real, strict
+from ..words import real, shortest, strict
 from . import headlines, matching, queries, ranks, vectors
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ _FUNCTIONS: Final[dict[str, tuple[int, Callable[..., Any]]]] = {
     "ts_rank_cd": (4, ranks.rank_by_covers),
     "ts_headline": (4, headlines.headline),
     "real": (1, lambda number: real(float(number))),
+    "real_shortest": (1, lambda number: shortest(float(number))),
     "real_decimal": (1, lambda number: f"{Decimal(f'{float(number):.6g}'):f}"),
 }
 

@@ -19,6 +19,7 @@ _MAX_BYTES: Final = (1 << 20) - 1
 QUOTED: Final = r"'(?:[^'\\]|''|\\.)+'(?!')"
 """A regular expression for a lexeme in quotes."""
 _ENTRY: Final = re.compile(rf"\s*({QUOTED}|(?:[^\s'\\]|\\.)(?:[^\s:\\]|\\.)*)(?::(\S*))?", re.ASCII | re.DOTALL)
+_PLAIN_ENTRY: Final = re.compile("'([^']+)':?([^ ]*)")
 _POSITION: Final = re.compile(r"0*([1-9]\d*)(?:D\d*)*(?:([ABC*])\d*)?", re.ASCII | re.IGNORECASE)
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPE_IN_QUOTES: Final = re.compile(r"[\\'](.)", re.DOTALL)
@@ -70,7 +71,9 @@ def parse(text: str) -> dict[str, Positions]:
 
 def _print(entries: dict[str, str]) -> str:
     """Print a vector, given the text of each lexeme's positions. Raises OperationalError if it is too large."""
-    text = " ".join([quote(lexeme) + (places and f":{places}") for lexeme, places in sorted(entries.items())])
+    text = " ".join([f"'{lexeme}':{entries[lexeme]}" for lexeme in sorted(entries)])
+    if "\\" in text or text.count("'") != 2 * len(entries) or not all(entries.values()):
+        text = " ".join(quote(lexeme) + (places and f":{places}") for lexeme, places in sorted(entries.items()))
     if len(text) > _MAX_BYTES // 4:
         size = 0
         for lexeme, places in sorted(entries.items()):
@@ -81,18 +84,20 @@ def _print(entries: dict[str, str]) -> str:
     return text
 
 
-def _print_weighted(vector: dict[str, Positions]) -> str:
-    return _print(
-        {
-            lexeme: ",".join([f"{position}{weight}" for position, weight in positions.items()]).replace("D", "")
-            for lexeme, positions in vector.items()
-        }
-    )
+def _entries(text: str) -> dict[str, str]:
+    """Return the text of each lexeme's positions in a printed vector."""
+    if "''" in text or "\\" in text:
+        return {unquote(lexeme): places for lexeme, places in _ENTRY.findall(text)}
+    return dict(_PLAIN_ENTRY.findall(text))
+
+
+def _places(positions: Positions) -> str:
+    return ",".join([f"{position}{weight}" for position, weight in positions.items()]).replace("D", "")
 
 
 def normalize(text: str) -> str:
     """Implement the cast of text to tsvector."""
-    return _print_weighted(parse(text))
+    return _print({lexeme: _places(positions) for lexeme, positions in parse(text).items()})
 
 
 def to_tsvector(config: str, text: str) -> str:
@@ -117,20 +122,24 @@ def setweight(text: str, weight: str) -> str:
     """Give all positions of a vector one weight."""
     if not weight or weight[0] not in "ABCDabcd":
         raise DataError(f'unrecognized weight: "{weight:.80}". Use "A", "B", "C" or "D"')
-    letter = weight[0].upper()
-    return _print_weighted({lexeme: dict.fromkeys(positions, letter) for lexeme, positions in parse(text).items()})
+    letter = weight[0].upper().replace("D", "")
+    weighted = str.maketrans({"A": "", "B": "", "C": "", ",": f"{letter},"})
+    return _print(
+        {lexeme: places and places.translate(weighted) + letter for lexeme, places in _entries(text).items()}
+    )
 
 
 def concatenate(left: str, right: str) -> str:
     """Return the vector of two documents, in which the second continues after the last lexeme of the first."""
-    vector = parse(left)
-    offset = max((max(positions) for positions in vector.values() if positions), default=0)
-    for lexeme, added in parse(right).items():
-        positions = vector.setdefault(lexeme, {})
-        for position, weight in added.items():
+    entries = _entries(left)
+    offset = max((int(places.rpartition(",")[2].rstrip("ABC")) for places in entries.values() if places), default=0)
+    for lexeme, added in _entries(right).items():
+        positions = read_positions(entries.get(lexeme, ""))
+        for position, weight in read_positions(added).items():
             if len(positions) < _MAX_POSITIONS:
                 positions.setdefault(min(position + offset, MAX_POSITION), weight)
-    return _print_weighted(vector)
+        entries[lexeme] = _places(positions)
+    return _print(entries)
 
 
 _parse_once = lru_cache(maxsize=2)(parse)

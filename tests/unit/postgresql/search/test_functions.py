@@ -113,7 +113,7 @@ def test_the_deepest_query_needs_little_of_pythons_stack():
     try:
         query = queries.from_text("to_tsquery", "simple", text)
         assert ranks.rank_by_covers("", "'a':1,3 'b':2", query, "0") > 0
-        assert headlines.headline("simple", "a", query) == "<b>a</b>"
+        assert headlines.headline("simple", "a", query, '{"MaxWords": 99, "MinWords": 98}') == "<b>a</b>"
     finally:
         sys.setrecursionlimit(limit)
 

@@ -1,0 +1,179 @@
+"""Full-text search, trigrams and unaccent through the ORM, as sites use them, compared with PostgreSQL."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from django.contrib.postgres.search import (
+    SearchHeadline,
+    SearchQuery,
+    SearchRank,
+    SearchVector,
+    SearchVectorField,
+    TrigramSimilarity,
+)
+from django.db import NotSupportedError, OperationalError, ProgrammingError, connection, models
+from django.db.models import F, Func, OuterRef, Subquery, Value
+from django.db.models.functions import Cast, Round
+from django.test.utils import CaptureQueriesContext
+
+from django_raftsqlite.checks import search as search_checks
+from django_raftsqlite.postgresql.functions.search import configurations
+from django_raftsqlite.sqlite.determinism import stemmer
+from tests.support import search_comparison
+
+from .databases import answer_of, as_default
+from .models import Model
+
+
+class Post(Model):
+    title = models.TextField(default="")
+    language = models.CharField(max_length=10, default="english")
+    vector = SearchVectorField(null=True)
+
+
+class Generated(Model):
+    title = models.TextField()
+    data = models.JSONField(default=dict)
+    vector = models.GeneratedField(
+        expression=SearchVector("title", config="english", weight="A")
+        + SearchVector(models.fields.json.KT("data__text"), config="simple"),
+        output_field=SearchVectorField(),
+        db_persist=True,
+    )
+
+
+class Unaccented(Func):
+    function = "unaccent"
+
+
+def ids(rows):
+    return list(rows.order_by("id").values_list("id", flat=True))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _extensions(databases):
+    with as_default(databases.postgresql), connection.cursor() as cursor:
+        cursor.execute("CREATE EXTENSION IF NOT EXISTS pg_trgm; CREATE EXTENSION IF NOT EXISTS unaccent")
+
+
+def test_a_stored_vector_is_matched_exactly_although_sqlite_looks_first(databases):
+    draw = Random(1)
+    odd = [r"'a''cat' 'cat''s' 'x cat' 'c*t' 'c[a]t' 'a\\cat'", "scat cats", "", None]
+    vectors = [*odd, *(search_comparison.vector(draw) for _ in range(30))]
+    queries = [search_comparison.raw_query(draw) for _ in range(150)]
+
+    def search():
+        Post.objects.bulk_create(Post(vector=vector) for vector in vectors)
+        found = [SearchQuery(query, search_type="raw") for query in queries]
+        return [(ids(Post.objects.filter(vector=each)), ids(Post.objects.exclude(vector=each))) for each in found]
+
+    assert len({str(each) for each in databases.same(search, Post).value}) > 50
+
+
+def test_text_is_stored_in_the_form_that_postgresql_gives_a_vector(databases):
+    def store():
+        Post.objects.create(vector="rat:2,1a 12 fat")
+        Post.objects.create(vector="12")
+        Post.objects.create(vector=Value("b a"))
+        Post.objects.create(title="z y:1")
+        Post.objects.filter(id=4).update(vector=Cast("title", SearchVectorField()))
+        posts = list(Post.objects.order_by("id"))
+        posts[0].save()
+        Post.objects.bulk_update(posts, ["vector"])
+        return Post.objects.order_by("id").values_list("vector", flat=True)
+
+    assert databases.same(store, Post).value == ["'12' 'fat' 'rat':1A,2", "'12'", "'a' 'b'", "'y':1 'z'"]
+    assert isinstance(databases.same(lambda: Post.objects.create(vector="a:b"), Post).error, ProgrammingError)
+
+
+def test_a_generated_vector_follows_its_row(databases):
+    def change():
+        row = Generated.objects.create(title="Flying foxes", data={"text": "The dogs"})
+        Generated.objects.update(title="Running")
+        return row.vector, Generated.objects.get().vector, ids(Generated.objects.filter(vector="runs"))
+
+    assert databases.same(change, Generated).value[1:] == ["'dogs':3 'run':1A 'the':2", [1]]
+
+
+def test_a_projects_own_func_may_name_postgresqls_functions(databases):
+    def call():
+        Post.objects.create(title="Crème brûlée")
+        vector = Func(Value("simple"), Unaccented("title"), function="to_tsvector", output_field=SearchVectorField())
+        Post.objects.update(vector=vector)
+        query = Func(Value("creme"), function="plainto_tsquery")
+        rank = Func(F("vector"), query, function="TS_RANK", output_field=models.FloatField())
+        return Post.objects.values_list("vector", rank, Unaccented("title"))
+
+    assert databases.same(call, Post).value == [["'brulee':2 'creme':1", 0.06079271, "Creme brulee"]]
+
+
+def test_a_similarity_is_compared_rounded_and_returned_in_single_precision(databases):
+    def score():
+        Post.objects.bulk_create(Post(title=title) for title in ("abc defgh", "abc", "abcdefg hijklmnop", "abd"))
+        rows = Post.objects.annotate(x=TrigramSimilarity("title", "abcdefg")).order_by("id")
+        inner = Subquery(rows.filter(id=OuterRef("id")).values("x")[:1])
+        as_decimal = Cast("x", models.DecimalField(max_digits=12, decimal_places=10))
+        as_text = Cast("x", models.TextField())
+        values = rows.values_list(
+            "x", F("x") + F("x") + F("x"), F("x") * 3, Round("x", 2), as_decimal, as_text, inner
+        )
+        return values, ids(rows.filter(x__gt=0.2)), ids(rows.filter(x=0.2)), rows.aggregate(models.Max("x"))
+
+    assert databases.same(score, Post).error is None
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        SearchQuery("fat cat", search_type="raw"),
+        SearchQuery("cat", config="klingon"),
+        SearchQuery("a\0b"),
+        SearchRank("title", "cat", weights=[0.1, 0.2]),
+        SearchRank("title", "cat", weights=[0.1, 0.2, 0.3, 1.5]),
+        SearchRank(F("title"), "cat"),
+        SearchHeadline("title", "cat", max_words=10),
+        SearchVector("title", config=F("title")),
+    ],
+    ids=str,
+)
+def test_a_mistake_raises_postgresqls_class_of_error(databases, expression):
+    def evaluate():
+        Post.objects.create(title="cat")
+        return Post.objects.values_list(expression)
+
+    assert databases.same(evaluate, Post).error is not None
+
+
+def test_a_search_text_is_a_parameter_and_a_long_one_is_refused_before_any_sql(databases):
+    text = "'x''); DROP TABLE queries_post; --%s{0}[*'"
+
+    def search():
+        Post.objects.create(title=text, vector=SearchVector(Value(text)))
+        with CaptureQueriesContext(connection) as sent:
+            error = answer_of(Post.objects.filter(vector="word " * 5000).count).error
+        rows = Post.objects.filter(vector=SearchQuery(text, search_type="raw"))
+        return type(error), len(sent), ids(rows), "DROP" in rows.query.sql_with_params()[0].upper()
+
+    assert databases.answers(search, Post)[1].value == [OperationalError, 0, [1], False]
+
+
+def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databases, monkeypatch):
+    stemmer.stemmer_version()
+    monkeypatch.setattr(stemmer, "_installed", lambda: stemmer.NO_STEMMER)
+    for cached in (stemmer.require_stemmer, configurations._stemmer, configurations.configuration):
+        cached.cache_clear()
+    _, seen = databases.answers(lambda: Post.objects.filter(title__search="cat").count(), Post)
+    assert isinstance(seen.error, NotSupportedError)
+    assert 'pip install "django-raftsqlite[search]"' in str(seen.error)
+    simple = SearchVector(Value("Cats"), config="simple")
+    assert databases.same(lambda: Post.objects.create(vector=simple).id, Post).value == 1
+
+
+@pytest.mark.parametrize(("version", "warned"), [("2.2.0", False), ("3.0.1", True), ("none", False)])
+def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, warned):
+    monkeypatch.setattr(search_checks, "stemmer_version", lambda: version)
+    found = search_checks.of_stemmer("default", databases.here.settings_dict)
+    assert [(each.id, "Generated.vector" in each.msg) for each in found] == [("raftsqlite.W057", True)] * warned
+    assert search_checks.of_stemmer("default", {"OPTIONS": {}}) == []
