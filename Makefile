@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -108,6 +108,9 @@ bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache a
 	$(BIN)/python -m benchmarks.orm
 	$(BIN)/python -m benchmarks.cache
 	$(BIN)/python -m benchmarks.notices
+
+bench-queries: $(INSTALLED)  ## Lookups and aggregates with "compatibility": "postgresql" on ROWS=200000, beside PostgreSQL.
+	$(BIN)/python -m benchmarks.queries --rows $(or $(ROWS),200000)
 
 bench-snapshots: $(INSTALLED)  ## A node that was away catches up under load: MEBIBYTES=1024 TRANSACTIONS=200000.
 	$(BIN)/python -m benchmarks.snapshots --mebibytes $(or $(MEBIBYTES),1024) --transactions $(or $(TRANSACTIONS),200000)

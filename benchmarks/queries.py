@@ -95,7 +95,11 @@ def _row(draw: random.Random) -> dict[str, Any]:
         "ratio": draw.random() * 2,
         "start": start,
         "end": start + timedelta(minutes=draw.randrange(120)),
-        "data": {"size": draw.randrange(10), "tags": draw.sample(WORDS, draw.randrange(3)), "on": draw.random() < 0.5},
+        "data": {
+            "size": draw.randrange(10),
+            "tags": draw.sample(WORDS, draw.randrange(3)),
+            "on": draw.random() < 0.5,
+        },
     }
 
 
@@ -130,7 +134,10 @@ def main() -> None:
                         answers[place] = query(model.objects.all())
                         best[place] = min(best[place], time.perf_counter() - began)
             differs = "" if repr(answers[0]) == repr(answers[1]) else "  THE ANSWERS DIFFER"
-            print(f"{name:34}{best[0] * 1e3:9.0f} ms{best[1] * 1e3:7.0f} ms{best[1] / best[0]:8.1f}{differs}", flush=True)
+            print(
+                f"{name:34}{best[0] * 1e3:9.0f} ms{best[1] * 1e3:7.0f} ms{best[1] / best[0]:8.1f}{differs}",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

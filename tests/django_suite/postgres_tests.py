@@ -23,8 +23,7 @@ FEWEST_PASSES = 200
 _NO_DATABASE = "PostgreSQL specific tests"
 _GUARD = f'@unittest.skipUnless(connection.vendor == "postgresql", "{_NO_DATABASE}")\n'
 
-REASONS: dict[str, tuple[str, ...]] = {
-}
+REASONS: dict[str, tuple[str, ...]] = {}
 """For each reason, the patterns of the tests that cannot pass."""
 
 
@@ -73,7 +72,10 @@ def judge(report: Report, *, whole: bool) -> bool:
         test = name.partition(" ")[0].removeprefix("postgres_tests.test_")
         found = (reason for reason, patterns in REASONS.items() if any(fnmatchcase(test, each) for each in patterns))
         others.setdefault(next(found, "UNEXPLAINED"), set()).add(test)
-    for name, reason in [*skipped.items(), *((name, "fails on PostgreSQL too") for name in report["expected_failures"])]:
+    for name, reason in [
+        *skipped.items(),
+        *((name, "fails on PostgreSQL too") for name in report["expected_failures"]),
+    ]:
         others.setdefault(reason, set()).add(name.removeprefix("postgres_tests.test_"))
     for reason, tests in sorted(others.items()):
         print(f"{len(tests)}: {reason}", *sorted(tests), sep="\n    ")

@@ -86,13 +86,15 @@ def _beyond_sqlite(difference: Difference) -> bool:
 
 @listed("Slips in Django's SQL for PostgreSQL")
 def _slips(difference: Difference) -> bool:
-    """Django writes the day of the week as `EXTRACT(...) + 1` without parentheses, and selects 0 for a false condition."""
-    for each in difference.tree.walk():
-        if each.code.startswith("ExtractWeekDay(") and re.search(
-            rf"[-*/%&|^] {re.escape(each.code)}|{re.escape(each.code)} [*/%^]|(Cast|Concat)\(.*{re.escape(each.code)}",
-            difference.tree.code,
-        ):
+    """Django writes the day of the week as `EXTRACT(...) + 1` without parentheses, casts the values of bulk_update(),
+    which cuts a long text, and selects 0 for a condition that it knows to be false.
+    """
+    code = difference.tree.code
+    for day in (re.escape(each.code) for each in difference.tree.walk() if each.code.startswith("ExtractWeekDay(")):
+        if re.search(rf"[-*/%] {day}|{day} [*/%]", code):
             return True
+    if "bulk_update(" in code and "value too long" in str(difference.seen.error):
+        return True
     return difference.differs_only(lambda left, right: left == 0 and type(left) is int and right is False)
 
 

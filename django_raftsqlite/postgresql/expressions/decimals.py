@@ -20,7 +20,7 @@ from django.db.models.expressions import Col, CombinedExpression, Ref
 from django.db.models.sql import Query
 
 from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
-from ..translations import Sql, translates
+from ..translations import Sql, is_customized, translates
 from . import types
 from .float4 import is_real
 from .sql import Rewritten, Writer, argument, call, fill, ordinary, over
@@ -145,6 +145,8 @@ def _term(node: Any, compiler: Any) -> _Term | None:
         digits = getattr(field, "max_digits", None) if isinstance(getattr(node, "source", node), Col) else None
         bound = 2.0 ** (found.bits - 1) if found.bits else 10.0 ** min((digits or 99) - found.places, 30)
         return _Term(sql, fill("abs({0} + 0.0)", sql), bound, found.places)
+    if type(node) is functions.Round and not is_customized(node):
+        return _round_term(_term(types.operands(node)[0], compiler), number_of(node.source_expressions[1]))
     if type(node) is not CombinedExpression or found.kind != "numeric" or node.connector not in {"+", "-", "*"}:
         return None
     first = _term(node.lhs, compiler)
@@ -162,9 +164,19 @@ def _combine(first: _Term | None, symbol: str, second: _Term | None) -> _Term | 
     return _Term(value, size, bound, places, first.operands + second.operands) if places <= _SAFE_DIGITS else None
 
 
-def _scaled(term: _Term, places: int | None = None) -> Sql:
+def _round_term(term: _Term | None, places: Any) -> _Term | None:
+    if term is None or not 0 <= places < term.places:
+        return None
+    # The size grows by the dropped places, so that the operand is still tested against its own limit.
+    dropped = term.places - int(places)
+    value = fill(f"(round({{0}} / 1e{dropped}) / 1e{int(places)})", _scaled(term))
+    size = fill(f"({{0}} * 1e{dropped})", term.size)
+    return _Term(value, size, term.bound * 10**dropped, int(places), term.operands + 1)
+
+
+def _scaled(term: _Term) -> Sql:
     """Return a term in units of its last place, as a whole float."""
-    return fill(f"round({{0}} * 1e{term.places if places is None else places})", term.value)
+    return fill(f"round({{0}} * 1e{term.places})", term.value)
 
 
 def _rounded(term: _Term) -> Sql:

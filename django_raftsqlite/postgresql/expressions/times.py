@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any, Final
 
 from django.db import models
@@ -14,7 +15,7 @@ from ..translations import Sql, translates
 from . import types
 from .casts import as_float, is_difference
 from .decimals import EXACT_FORMS
-from .sql import Rewritten, by_django, call, fill, ordinary, over, refusal
+from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal
 from .types import DURATION, MOMENTS, type_of
 
 _NOW: Final = (
@@ -50,12 +51,24 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
     if symbol in {"+", "-"} and (left, right) == ("date", "integer"):
         return fill(f"substr(pg1_shift({{0}}, {symbol}{DAY} * {{1}}), 1, 10)", first, second)
     if symbol in {"+", "-"} and right == "duration" and left in {"time", *MOMENTS}:
-        return fill(f"pg1_shift{'_time' * (left == 'time')}({{0}}, {symbol}({{1}}))", first, second)
+        slow = fill(f"pg1_shift{'_time' * (left == 'time')}({{0}}, {symbol}({{1}}))", first, second)
+        quick = left != "time" and is_repeatable(nodes, first) and _shifted(first, symbol, nodes[1], slow)
+        return quick or slow
     if symbol in {"+", "-"} and left == right == "duration":
         return fill(f"({{0}} {symbol} {{1}})", first, second)
     if left == right == "time" or not {left, right}.isdisjoint(("unknown", "other")):
         return None
     raise refusal(f"{left} {symbol} {right}", "Convert one operand, or compute the value in Python.")
+
+
+def _shifted(moment: Sql, symbol: str, duration: Any, slow: Sql) -> Sql | None:
+    """Let SQLite add a constant of whole seconds, except near the years that Python cannot hold."""
+    value = getattr(duration, "value", None)
+    if not isinstance(value, timedelta) or value.microseconds or abs(value.days) > 300_000:
+        return None
+    seconds = int(value.total_seconds()) * (-1 if symbol == "-" else 1)
+    quick = f"datetime(substr({{0}}, 1, 19), '{seconds:+d} seconds') || substr({{0}}, 20)"
+    return fill(f"CASE WHEN {{0}} BETWEEN '1000-' AND '9000-' THEN {quick} ELSE {{1}} END", moment, slow)
 
 
 @translates(models.Avg, models.Window)

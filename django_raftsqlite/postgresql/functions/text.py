@@ -31,6 +31,14 @@ def _glob_of_like(pattern: str) -> str:
     )
 
 
+def _lower(text: Any) -> Any:
+    return text if type(text) is not str else text.lower() if text.isascii() else unicode.lower(text)
+
+
+def _upper(text: Any) -> Any:
+    return text if type(text) is not str else text.upper() if text.isascii() else unicode.upper(text)
+
+
 def _substr(text: str, start: int, length: int | None = None) -> str:
     if length is not None and length < 0:
         raise DataError("negative substring length not allowed")
@@ -62,8 +70,8 @@ def _strict(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
-    ("pg1_lower", 1): lambda text: unicode.lower(text) if type(text) is str else text,
-    ("pg1_upper", 1): lambda text: unicode.upper(text) if type(text) is str else text,
+    ("pg1_lower", 1): _lower,
+    ("pg1_upper", 1): _upper,
     ("pg1_glob", 1): _strict(_glob_of_like),
     ("pg1_ends_with", 2): _strict(str.endswith),
     ("pg1_left", 2): _strict(lambda text, count: text[:count]),
