@@ -20,13 +20,15 @@ def main() -> int:
     parser.add_argument("--start", type=int, default=0, help="the first seed; default: %(default)s")
     parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--twice", action="store_true", help="test the test: compare PostgreSQL with itself")
+    parser.add_argument("--compatibility", action="store_true", help='with "compatibility": "postgresql"')
     options = parser.parse_args()
     counts: Counter[str] = Counter(schedules=0, equal=0, unexplained=0)
     with ExitStack() as stack:
         stack.callback(lambda: print(", ".join(f"{name}: {count}" for name, count in counts.items())))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oracle-")))
-        postgresql = Postgresql(stack)
-        tested = postgresql if options.twice else Cluster(stack, folder, isolation_level="read committed")
+        postgresql = Postgresql(stack, compatibility=options.compatibility)
+        chosen = {"compatibility": "postgresql"} if options.compatibility else {"isolation_level": "read committed"}
+        tested = postgresql if options.twice else Cluster(stack, folder, **chosen)
         for seed in options.seed or range(options.start, options.start + options.seeds):
             trace = run_schedule(tested, seed)
             try:

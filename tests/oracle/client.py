@@ -56,10 +56,14 @@ class RolledBack(Exception):
     """The application's reason to leave an ``atomic()`` block."""
 
 
-def serve(database: dict[str, Any], pipes: dict[str, Connection]) -> None:
-    """Run a process with one named client for each pipe, until the pipes are closed."""
+def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility: bool) -> None:
+    """Run a process with one named client for each pipe, until the pipes are closed.
+
+    With ``compatibility``, the programs also use what needs `"compatibility": "postgresql"`.
+    """
     settings.configure(
         SECRET_KEY="oracle",
+        COMPATIBILITY=compatibility,
         DATABASES={"default": database},
         INSTALLED_APPS=["tests.oracle"],
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",

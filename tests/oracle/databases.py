@@ -30,8 +30,9 @@ POLL_SECONDS = 0.01
 class Database(ABC):
     """A database with the shop's tables, and a client for each letter of CLIENTS. ``stack`` closes all of it."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, *, compatibility: bool) -> None:
         self._stack = stack
+        self._compatibility = compatibility
         self._pipes: dict[str, Connection] = {}
         self.imitations: tuple[Imitation, ...] = ()
         self.reports: dict[str, Report] = {}
@@ -41,7 +42,7 @@ class Database(ABC):
         for name in clients:
             ours, theirs[name] = context.Pipe()
             self._pipes[name] = self._stack.enter_context(ours)
-        process = context.Process(target=serve, args=(database, theirs))
+        process = context.Process(target=serve, args=(database, theirs, self._compatibility))
         process.start()
         self._stack.callback(process.join)
         self._stack.callback(process.kill)
@@ -83,7 +84,7 @@ class Cluster(Database):
     """Three nodes. A and B are threads of one host process, C and D host the others, and E is attached to D."""
 
     def __init__(self, stack: ExitStack, folder: Path, **options: Any) -> None:
-        super().__init__(stack)
+        super().__init__(stack, compatibility="compatibility" in options)
         peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
         options = {"peers": peers, "secret": "s" * 32, "timeout": scaled(20), "election_timeout": 3, **options}
         nodes = [
@@ -129,8 +130,8 @@ class Postgresql(Database):
         "-c deadlock_timeout=1h -c synchronous_commit=off -c enable_seqscan=off -c enable_bitmapscan=off -c jit=off"
     )
 
-    def __init__(self, stack: ExitStack) -> None:
-        super().__init__(stack)
+    def __init__(self, stack: ExitStack, *, compatibility: bool = False) -> None:
+        super().__init__(stack, compatibility=compatibility)
         database = stack.enter_context(running_postgresql()).new_database()
         login = {key: database[key.upper()] for key in ("host", "port", "user", "password")}
         self._observer = stack.enter_context(psycopg.connect(dbname=database["NAME"], autocommit=True, **login))

@@ -57,7 +57,28 @@ class Customer(Labelled):
         ]
 
 
+class IgnoredWord(Labelled):
+    """A table whose names and strings look like the keywords that decide what a statement is."""
+
+    conflict = models.CharField(max_length=40, unique=True, null=True, db_column="on conflict do nothing")
+    selected = models.BooleanField(default=False)
+    replace = models.CharField(max_length=40, db_default="INSERT OR IGNORE, for update")
+
+
+class Booking(Labelled):
+    """A table with a constraint that needs `"compatibility": "postgresql"`."""
+
+    room = models.IntegerField(null=True)
+    guest = models.CharField(max_length=5, null=True)
+    fee = models.DecimalField(max_digits=6, decimal_places=2, default=1)
+
+    class Meta(Labelled.Meta):
+        constraints = [models.UniqueConstraint(fields=["room", "guest"], nulls_distinct=False, name="one_booking")]
+
+
 COMPARED = {
+    IgnoredWord: ("label", "amount", "conflict", "selected", "replace"),
+    Booking: ("label", "amount", "room", "guest", "fee"),
     Product.tags.through: ("product__label", "tag__label"),
     Order: ("label", "amount", "price", "product__label"),
     Voucher: ("label", "amount", "id", "product__label"),
@@ -70,10 +91,12 @@ COMPARED = {
 def create_tables() -> None:
     """Create the tables, and use up the automatic ids that the first rows have."""
     with connection.schema_editor() as editor:
-        for model in (Tag, Product, Order, Voucher, Customer):
+        for model in (Tag, Product, Order, Voucher, Customer, IgnoredWord, Booking):
             editor.create_model(model)
-    for model, more in ((Tag, {}), (Product, {}), (Customer, {}), (Order, {"product_id": 1})):
-        model.objects.bulk_create(model(label=0, **more) for _ in range(9))
+    for model in (Tag, Product, Customer, IgnoredWord):
+        model.objects.bulk_create(model(label=0) for _ in range(9))
+    Order.objects.bulk_create(Order(label=0, product_id=1) for _ in range(9))
+    Booking.objects.bulk_create(Booking(label=0, room=n) for n in range(9))
 
 
 @transaction.atomic
@@ -89,6 +112,11 @@ def reset() -> None:
     Voucher.objects.create(pk=UUID(int=1), label=1, product_id=2)
     Customer.objects.create(pk=1, label=1, name="ann", email="Ann", row=1, seat=1, card=1)
     Customer.objects.create(pk=2, label=2, card=1, active=False)
+    IgnoredWord.objects.bulk_create(IgnoredWord(pk=n, label=n, conflict=name) for n, name in ((1, "ann"), (2, "cy")))
+    Booking.objects.bulk_create(
+        Booking(pk=n, label=n, room=room, guest=guest)
+        for n, room, guest in ((1, 1, None), (2, None, "Ann"), (3, 1, "bob"))
+    )
 
 
 def all_rows() -> dict[str, list[Any]]:

@@ -9,16 +9,20 @@ from __future__ import annotations
 import inspect
 from collections import defaultdict
 from collections.abc import Callable
+from decimal import Decimal
 from functools import partial
 from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from django.conf import settings
 from django.db import transaction
 from django.db.models import Exists, F, OuterRef, Subquery, Sum
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Upper
 
-from .models import Customer, Order, Product, Tag, Voucher
+from .models import Booking, Customer, IgnoredWord, Order, Product, Tag, Voucher
 
 CHOICES: dict[str, list[Any]] = {
     "product": [1, 1, 2, 2, 3],
@@ -33,12 +37,18 @@ CHOICES: dict[str, list[Any]] = {
     "email": ["ANN", "bob", "Bob", None],
     "seat": [1, 2, 2, None],
     "card": [1, 2],
+    "word": [1, 2],
+    "booking": [1, 2, 3],
+    "room": [1, None, None],
+    "guest": ["Ann", "bob", None, None],
     "active": [True, True, False],
     "locking": [{}, {}, {}, {"nowait": True}, {"skip_locked": True}, {"no_key": True}],
     "of": [(), ("self",), ("product",)],
 }
 TOPICS: dict[str, list[Callable[..., Any]]] = defaultdict(list)
 """The operations, grouped so that those of a topic often meet at a row."""
+COMPATIBLE_TOPICS = {"equal nulls", "translated"}
+"""The topics that need `"compatibility": "postgresql"`."""
 
 
 class Atomic(NamedTuple):
@@ -55,7 +65,8 @@ def program(seed: int, client: int) -> list[Atomic | partial[Any]]:
         Random(f"program {seed} {client}"),
         count(100 * client + 100, 2),
     )
-    topics = shared.sample(sorted(TOPICS), shared.choice([1, 1, 1, 2]))
+    possible = TOPICS.keys() - (set() if settings.COMPATIBILITY else COMPATIBLE_TOPICS)
+    topics = shared.sample(sorted(possible), shared.choice([1, 1, 1, 2]))
 
     def call() -> partial[Any]:
         function = random.choice(TOPICS[random.choice(topics)])
@@ -326,3 +337,90 @@ def get_or_create_voucher(label, key):
 @operation("uuid")
 def delete_voucher(key):
     return Voucher.objects.filter(pk=key).delete()
+
+
+@operation("lookalikes")
+def select_word(word):
+    keywords = RawSQL("'UPDATE OR IGNORE /* raftsqlite: for update */'", ())
+    return IgnoredWord.objects.filter(pk=word).exclude(replace=keywords).update(selected=True, amount=F("amount") + 1)
+
+
+@operation("lookalikes")
+def delete_word(word):
+    return IgnoredWord.objects.filter(pk=word, selected=False).delete()
+
+
+@operation("lookalikes")
+def create_word(label, name, active):
+    IgnoredWord.objects.bulk_create([IgnoredWord(label=label, conflict=name)], ignore_conflicts=active)
+
+
+@operation("lookalikes")
+def list_words():
+    return _seen(IgnoredWord.objects.exclude(replace=RawSQL("'/* raftsqlite: for update nowait */'", ())))
+
+
+@operation("lookalikes")
+def lock_word(word, locking):
+    return _seen(IgnoredWord.objects.select_for_update(**locking).filter(pk=word))
+
+
+@operation("equal nulls")
+def book(label, room, guest, active):
+    Booking.objects.bulk_create([Booking(label=label, room=room, guest=guest)], ignore_conflicts=active)
+
+
+@operation("equal nulls")
+def book_or_update(label, room, guest, amount):
+    rows = [Booking(label=label, room=room, guest=guest, amount=amount)]
+    Booking.objects.bulk_create(
+        rows, update_conflicts=True, unique_fields=["room", "guest"], update_fields=["amount"]
+    )
+    return _seen(Booking.objects.filter(pk=rows[0].pk))
+
+
+@operation("equal nulls")
+def move_booking(booking, room):
+    return Booking.objects.filter(pk=booking).update(room=room)
+
+
+@operation("equal nulls", "translated")
+def cancel_booking(booking):
+    return Booking.objects.filter(pk=booking).delete()
+
+
+@operation("equal nulls", "translated")
+def raise_fee(booking):
+    return Booking.objects.filter(pk=booking).update(fee=F("fee") * Decimal("1.075"), amount=F("amount") + 1)
+
+
+@operation("translated")
+def book_by_expression(label):
+    created = Booking.objects.create(label=label, room=label, guest=Upper(RawSQL("'eve'", ())))
+    return list(Booking.objects.filter(pk=created.pk).values_list("guest"))
+
+
+@operation("translated")
+def take_bookings_by_room(limit, locking):
+    free = Booking.objects.select_for_update(**locking).filter(amount=0).order_by("room", "-guest")
+    taken = list(free[:limit])
+    return _seen(taken), Booking.objects.filter(pk__in=[each.pk for each in taken]).update(amount=1)
+
+
+@operation("translated")
+def lock_by_pattern(locking):
+    return _seen(Booking.objects.select_for_update(**locking).filter(guest__contains="n"))
+
+
+def _first_of_each_room():
+    return Booking.objects.filter(pk__in=Booking.objects.order_by("room", "label").distinct("room").values("pk"))
+
+
+@operation("translated")
+def lock_first_of_each_room(locking):
+    return _seen(_first_of_each_room().select_for_update(**locking))
+
+
+@operation("translated")
+def credit_if_first_of_its_room(booking):
+    return _first_of_each_room().filter(pk=booking).update(amount=F("amount") + 1)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,19 +15,15 @@ from .differences import Unexplained, compare
 from .schedules import run_schedule
 
 
-@pytest.fixture(scope="module")
-def postgresql() -> Iterator[Postgresql]:
-    with ExitStack() as stack:
-        yield Postgresql(stack)
-
-
+@pytest.mark.parametrize("options", [{"isolation_level": "read committed"}, {"compatibility": "postgresql"}], ids=str)
 def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
-    postgresql: Postgresql, tmp_path: Path
+    tmp_path: Path, options: dict[str, str]
 ) -> None:
     first, waits = choose_seed(), 0
     with ExitStack() as stack:
-        cluster = Cluster(stack, tmp_path, isolation_level="read committed")
-        for seed in range(first, first + 20):
+        postgresql = Postgresql(stack, compatibility="compatibility" in options)
+        cluster = Cluster(stack, tmp_path, **options)
+        for seed in range(first, first + 12):
             trace = run_schedule(cluster, seed)
             compare(trace, postgresql, seed)
             waits += sum(step.client not in step.reports for step in trace.steps)
@@ -41,8 +36,9 @@ def test_the_manual_lists_each_accepted_difference(imitation: Imitation) -> None
     assert imitation.value in page.partition("### Transactions")[2]
 
 
-def test_the_comparison_rejects_serializable_transactions(postgresql: Postgresql, tmp_path: Path) -> None:
+def test_the_comparison_rejects_serializable_transactions(tmp_path: Path) -> None:
     with ExitStack() as stack:
+        postgresql = Postgresql(stack)
         cluster = Cluster(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
         with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
             compare(run_schedule(cluster, 17), postgresql, 17)
