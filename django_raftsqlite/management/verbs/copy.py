@@ -20,6 +20,7 @@ from ...copying.copy import Copy
 from ...copying.differences import differences
 from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
 from ...copying.plan import Plan
+from ...gateway.connections import serializable
 from ...sqlite.determinism.connections import open_reader, open_writer
 from ...sqlite.file.copying import copy_database
 from ...status import aliases
@@ -127,7 +128,8 @@ def _opened(side: Context, *, writes: bool = False) -> Iterator[Engine]:
             yield Postgresql(connection, side.options["timeout"])
         else:
             connection.disable_constraint_checking()
-            connection.cursor().execute("BEGIN IMMEDIATE" if writes else "BEGIN")
+            with serializable(connection):  # at read committed, IMMEDIATE would let other writers pass
+                connection.cursor().execute("BEGIN IMMEDIATE" if writes else "BEGIN")
             yield Sqlite(side.alias, connection.connection, connection.timezone)
         if writes:
             connection.cursor().execute("COMMIT")
