@@ -162,9 +162,10 @@ soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (
 DJANGO ?= 6.1
 SUITE = $(BIN)/python -m tests.django_suite --django $(DJANGO) $(if $(SUITE_PYTHON),--python $(SUITE_PYTHON))
 
-django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LABELS="queries" NODES=3 ATTACHED=1 PARALLEL=2 RATIO=1 ISOLATION="read committed"
+django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LABELS="queries" NODES=3 ATTACHED=1 PARALLEL=2 RATIO=1 ISOLATION="read committed" COMPATIBILITY=postgresql
 	$(SUITE) $(if $(LABELS),--labels "$(LABELS)") --nodes $(or $(NODES),1) --parallel $(or $(PARALLEL),1) \
-	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio) $(if $(ISOLATION),--isolation-level "$(ISOLATION)")
+	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio) $(if $(ISOLATION),--isolation-level "$(ISOLATION)") \
+	  $(if $(COMPATIBILITY),--compatibility $(COMPATIBILITY))
 
 django-baseline: $(INSTALLED)  ## Run them on django.db.backends.sqlite3 and keep the result, which django-suite compares with.
 	$(SUITE) --baseline --refresh --parallel $(or $(PARALLEL),1)

@@ -28,13 +28,14 @@ class Way:
     nodes: int = 1
     attached: bool = False
     isolation_level: str = ""
+    compatibility: str = ""
 
     def __str__(self) -> str:
         if self.engine == "sqlite3":
             return "sqlite3"
         where = "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
         where = "attached to a host process" if self.attached else where
-        return f"{where}, {self.isolation_level}" if self.isolation_level else where
+        return ", ".join(filter(None, (where, self.isolation_level, self.compatibility)))
 
     def environment(self, folder: Path) -> dict[str, str]:
         """Return the environment variables that configure the overlay's modules."""
@@ -44,6 +45,7 @@ class Way:
             "RAFTSUITE_NODES": str(self.nodes),
             "RAFTSUITE_ATTACHED": "1" if self.attached else "0",
             "RAFTSUITE_ISOLATION_LEVEL": self.isolation_level,
+            "RAFTSUITE_COMPATIBILITY": self.compatibility,
             "RAFTSUITE_FOLDER": str(folder),
             "RAFTSUITE_REPORT": str(folder / "report.json"),
         }

@@ -15,8 +15,8 @@ def databases(*aliases: str) -> dict[str, dict[str, Any]]:
     if engine == ENGINES["sqlite3"]:
         return {alias: {"ENGINE": engine} for alias in aliases}
     folder = Path(os.environ["RAFTSUITE_FOLDER"])
-    level = os.environ.get("RAFTSUITE_ISOLATION_LEVEL")
-    options = {"isolation_level": level} if level else {}
+    names = ("isolation_level", "compatibility")
+    options = {name: value for name in names if (value := os.environ.get(f"RAFTSUITE_{name.upper()}"))}
     return {
         alias: {"ENGINE": engine, "NAME": str(folder / f"{alias}.sqlite3"), "OPTIONS": {**options}}
         for alias in aliases
