@@ -11,12 +11,14 @@ from django.db import connections
 from django.db.backends.base.validation import BaseDatabaseValidation
 
 from .checks import caches as cache_checks
+from .checks import compatibility as compatibility_checks
 from .checks import node as node_checks
 from .checks import search as search_checks
 from .checks import settings as settings_checks
 from .checks import site as site_checks
 from .checks import storages as storage_checks
 from .configuration import Configuration, configure, find_problems
+from .node.start.members_file import is_alone
 from .status import aliases
 
 __all__ = ["DatabaseValidation", "Messages", "check_alias", "check_deployment", "check_group", "check_settings"]
@@ -29,7 +31,11 @@ class DatabaseValidation(BaseDatabaseValidation):
 
     def check(self, **kwargs: Any) -> Messages:
         alias, settings_dict = self.connection.alias, self.connection.settings_dict
-        return super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
+        found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
+        configuration = _configured(alias, settings_dict)
+        if configuration is not None and _is_readable(configuration):
+            found += compatibility_checks.of_database(self.connection)
+        return found
 
 
 def check_settings(
@@ -48,6 +54,7 @@ def check_settings(
     found += settings_checks.of_all(configurations)
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
+    found += compatibility_checks.of_constraints(configurations)
     return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 
 
@@ -85,6 +92,12 @@ def check_group(alias: str, settings_dict: dict[str, Any]) -> Messages:
     if configuration is None or status is None:
         return []
     return list(node_checks.of_group(alias, status))
+
+
+def _is_readable(configuration: Configuration) -> bool:
+    """Return whether a check can read the database without creating it, and without starting a cluster's member."""
+    node = configuration.node
+    return node.name.exists() and (node_checks.status_of(node) is not None or is_alone(node))
 
 
 def _ours() -> dict[str, dict[str, Any]]:

@@ -42,6 +42,7 @@ GROUPS = {
         "recover": "continue from this machine after most machines are lost",
     },
     "Jobs and data": {
+        "compatibility": 'make the database agree with OPTIONS["compatibility"]',
         "analyze": "update the query planner's statistics",
         "worker": "run background tasks",
         "only": "run a program on one machine at a time",

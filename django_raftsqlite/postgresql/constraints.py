@@ -56,7 +56,8 @@ class ColumnsWithEqualNulls(Columns):
 
 def with_equal_nulls(expression: Any) -> Any:
     """Return the resolved expressions of an index, changed so that NULL equals NULL."""
-    if isinstance(expression, (ExpressionList, IndexExpression, *IndexExpression.wrapper_classes)):
+    wrappers: Any = (ExpressionList, IndexExpression, *IndexExpression.wrapper_classes)
+    if isinstance(expression, wrappers):
         copy = expression.copy()
         copy.set_source_expressions([with_equal_nulls(each) for each in expression.get_source_expressions()])
         return copy

@@ -5,17 +5,18 @@ from __future__ import annotations
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from .columns import ColumnEditor
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
-from .container_schema import ContainerSchema
+from .marker import MARK, stored_compatibility
 
 
-class DatabaseSchemaEditor(ContainerSchema):
+class DatabaseSchemaEditor(ColumnEditor):
     """The schema editor that creates every constraint which a model declares."""
-
-    # ---- constraints and indexes
 
     def create_model(self, model):
         _refuse_deferrable(model, model._meta.constraints)
+        if not self.collect_sql and stored_compatibility(self.connection) is None:
+            self.execute(MARK, None)  # a new database needs no switch
         super().create_model(model)
 
     def add_constraint(self, model, constraint):

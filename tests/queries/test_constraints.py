@@ -11,8 +11,8 @@ import pytest
 from django.apps.registry import Apps
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, NotSupportedError, connection, models, transaction
-from django.db.models import Deferrable, F, Q, UniqueConstraint
-from django.db.models.functions import Abs
+from django.db.models import CheckConstraint, Deferrable, F, Q, UniqueConstraint
+from django.db.models.functions import Abs, Lower
 
 from .databases import Databases, as_default
 
@@ -68,6 +68,11 @@ CONSTRAINTS = [
     UniqueConstraint(fields=["a"], nulls_distinct=False, condition=Q(b=1), name="c"),
     UniqueConstraint(Abs("a").desc(), "b", nulls_distinct=False, name="c"),
     UniqueConstraint(F("blob"), nulls_distinct=False, name="c"),
+    UniqueConstraint(Lower("name"), name="c"),
+    UniqueConstraint(Lower("name"), nulls_distinct=False, name="c"),
+    UniqueConstraint(fields=["price"], name="c"),
+    CheckConstraint(condition=Q(price__lt=F("a") * Decimal("0.3") + Decimal("0.71")), name="c"),
+    CheckConstraint(condition=~Q(name__startswith="ö") | Q(name__iexact="X"), name="c"),
 ]
 
 
@@ -92,7 +97,7 @@ def test_a_constraint_refuses_the_rows_that_postgresql_refuses(
         return [outcomes, [attempt(model(**row).save) for row in ROWS]]
 
     constrained, free = databases.same(fill, bare if added_later else model).value
-    assert any(saved == "IntegrityError" for _, saved in constrained) or constraint.nulls_distinct
+    assert any(saved == "IntegrityError" for _, saved in constrained) or getattr(constraint, "nulls_distinct", None)
     assert set(free) == {"ok"}
 
 

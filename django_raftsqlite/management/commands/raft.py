@@ -19,6 +19,7 @@ from ..verbs import (
     backup,
     backups,
     cert,
+    compatibility,
     copy,
     drill,
     end,
@@ -90,6 +91,7 @@ VERBS: dict[str, Verb] = {
     "drill": drill,
     "load": load,
     "copy": copy,
+    "compatibility": compatibility,
     "files": files,
 }
 """The verbs, in the order of ``--help`` and of docs/commands.md."""

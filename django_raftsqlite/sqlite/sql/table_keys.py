@@ -140,21 +140,26 @@ def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:
     """Describe a unique index. SQLite reports expressions and the condition only in the text of the definition."""
     expressions = [quoted(column or "") for column, _ in parts]
     if definition is not None:
-        outer = list(outer_tokens(definition))
-        opening, closing, *_ = (start for start, token in outer if token.text in {"(", ")"})
-        listed = definition[opening + 1 : closing] + ","
-        written, begin = [], 0
-        for (previous, word), (start, token) in pairwise(outer_tokens(listed)):
-            if token.text == ",":
-                written.append(listed[begin : previous if word.text.upper() in {"ASC", "DESC"} else start])
-                begin = start + 1
-        where = (definition[start + len("WHERE") :] for start, token in outer if token.text.upper() == "WHERE")
-        condition = next(where, "1")
+        written, condition = index_terms(definition)
         expressions = [
             f"CASE WHEN {condition}\nTHEN {text if column is None else quoted(column)}\nEND"
             for (column, _), text in zip(parts, written, strict=True)
         ]
     return Unique(name, expressions, [collation.upper() for _, collation in parts])
+
+
+def index_terms(definition: str) -> tuple[list[str], str]:
+    """Return the columns or expressions of a `CREATE INDEX`, without their directions, and its condition."""
+    outer = list(outer_tokens(definition))
+    opening, closing, *_ = (start for start, token in outer if token.text in {"(", ")"})
+    listed = definition[opening + 1 : closing] + ","
+    written, begin = [], 0
+    for (previous, word), (start, token) in pairwise(outer_tokens(listed)):
+        if token.text == ",":
+            written.append(listed[begin : previous if word.text.upper() in {"ASC", "DESC"} else start])
+            begin = start + 1
+    where = (definition[start + len("WHERE") :] for start, token in outer if token.text.upper() == "WHERE")
+    return written, next(where, "1")
 
 
 def _comparable(value: SQLiteValue, collation: str) -> SQLiteValue:

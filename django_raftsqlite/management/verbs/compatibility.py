@@ -1,0 +1,39 @@
+"""``manage.py raft compatibility`` makes an existing database agree with ``OPTIONS["compatibility"]``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandError
+from django.db import Error, connections
+
+from ...consistency import reads
+from ..arguments import Verbs, add_database
+from ..context import Context
+
+
+def add(verbs: Verbs) -> None:
+    """Add the verb and its arguments."""
+    parser = verbs.add_parser(
+        "compatibility",
+        help='after OPTIONS["compatibility"] has changed on all machines, make the constraints, indexes and stored '
+        "values agree with it; names the rows that are in the way, and can be repeated",
+    )
+    add_database(parser)
+
+
+def run(context: Context) -> None:
+    """Rewrite the values, change the schema, and check both."""
+    from ...postgresql.switching import switch  # noqa: PLC0415 - other verbs need no translations
+
+    context.check_database()
+    connection: Any = connections[context.alias]
+    try:
+        with reads("leader", using=context.alias):
+            faults = switch(connection, context.inform)
+    except Error as error:
+        faults = [str(error)]
+    if faults:
+        advice = f"Correct this, and run again: manage.py raft compatibility --database {context.alias}"
+        raise CommandError("\n".join(["the switch is not complete:", *faults, advice]))
+    context.inform(f'done: {context.alias} agrees with "compatibility": "{connection.compatibility}".')

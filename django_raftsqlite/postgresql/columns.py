@@ -1,0 +1,119 @@
+"""The part of the schema editor that gives a column's values the column's type, length, places and range."""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+from django.db import NotSupportedError, models
+from django.db.backends.base.schema import _related_non_m2m_objects  # type: ignore[attr-defined]
+from django.db.models.expressions import Col
+from django.db.models.sql import Query
+
+from .assignment import assigned, assigned_expression
+from .container_schema import ContainerSchema
+from .containers import element_type, is_array, is_container
+from .expressions.types import NUMBERS, column_field, type_of_field
+
+
+def converted_sql(connection: Any, field: Any, source: Any, target: Any) -> str:
+    """Return the SQL that reads a field's column as the field ``source``, and converts the value for ``target``."""
+    return _literal_sql(connection, Query(None), assigned_expression(target, Col(None, field, source)))  # type: ignore[arg-type]
+
+
+def _literal_sql(connection: Any, query: Any, expression: Any) -> str:
+    sql, params = query.get_compiler(connection=connection).compile(expression)
+    return str(sql % tuple(map(connection.schema_editor().quote_value, params)))
+
+
+def _limits(field: Any) -> tuple[float, ...]:
+    """Return the sizes of a column's type."""
+    found, column = type_of_field(field), column_field(field)
+    if found.kind == "numeric" and None not in (column.max_digits, column.decimal_places):
+        return column.decimal_places, column.max_digits - column.decimal_places
+    limited = found.kind == "text" and not isinstance(column, models.TextField) and column.max_length
+    return found.bits or limited or float("inf"), float("inf")
+
+
+def _changes_values(old: Any, new: Any) -> bool:
+    """Return whether a value of the old field may be another value, or none, of the new field."""
+    kinds = {type_of_field(old).kind, type_of_field(new).kind}
+    if new.generated:
+        return False
+    if is_container(old) or is_container(new):
+        return (is_array(old), element_type(old)) != (is_array(new), element_type(new))
+    if "other" in kinds:
+        return False
+    return len(kinds) > 1 or any(before > after for before, after in zip(_limits(old), _limits(new), strict=True))
+
+
+class ColumnEditor(ContainerSchema):
+    """A schema editor that converts values as PostgreSQL does: for defaults, generated columns and altered fields.
+
+    ``_conversions`` has the old and new fields whose values the running ``alter_field()`` has yet to convert.
+    """
+
+    _conversions: list[tuple[Any, Any]] = []
+
+    def effective_default(self, field):
+        return assigned(field, super().effective_default(field), self.connection)
+
+    def db_default_sql(self, field):
+        default, field = field._db_default_expression, copy.copy(field)
+        if not isinstance(default, models.Value):
+            field._db_default_expression = assigned_expression(field, default)
+        elif type_of_field(field).kind in {*NUMBERS, "text"}:
+            value = field.get_db_prep_save(default.value, self.connection)
+            field._db_default_expression = models.Value(assigned(field, value, self.connection))
+        return super().db_default_sql(field)
+
+    def _column_generated_sql(self, field):
+        expression = assigned_expression(field, field.expression.resolve_expression(field._query, allow_joins=False))
+        sql = _literal_sql(self.connection, field._query, expression)
+        return f"GENERATED ALWAYS AS ({sql}) {'STORED' if field.db_persist else 'VIRTUAL'}", ()
+
+    def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        if not _changes_values(old_field, new_field):
+            return super()._alter_field(model, old_field, new_field, *args, **kwargs)
+        related = _related_non_m2m_objects(old_field, new_field) if new_field.unique else ()
+        self._conversions = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
+        try:
+            with self.one_transaction():
+                super()._alter_field(model, old_field, new_field, *args, **kwargs)
+                for (
+                    old,
+                    new,
+                ) in self._conversions:  # their tables were not rebuilt, so the columns kept their affinity
+                    column, value = self.quote_name(new.column), self._converted(new, old, new)
+                    self.execute(
+                        f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None
+                    )
+        finally:
+            self._conversions = []
+        return None
+
+    def execute(self, sql, params=()):
+        """Run a statement. A rebuild's copy converts the values, before the new column's affinity can change them."""
+        if self._conversions and str(sql).startswith('INSERT INTO "new__'):
+            insert, _, table = sql.rpartition(" FROM ")
+            if mine := [(old, new) for old, new in self._conversions if self._table(old) == table]:
+                self._conversions = [pair for pair in self._conversions if self._table(pair[0]) != table]
+                # Of two columns with one name, the outer query reads the first.
+                values = (f"{self._converted(old, old, new)} AS {self.quote_name(old.column)}" for old, new in mine)
+                sql = f"{insert} FROM (SELECT {', '.join(values)}, * FROM {table})"
+        return super().execute(sql, params)
+
+    def _table(self, field):
+        return self.quote_name(field.model._meta.db_table)
+
+    def _converted(self, stored, old, new):
+        """Return the SQL of a converted column. A column without values needs no cast, so none has to exist."""
+        try:
+            return converted_sql(self.connection, stored, old, new)
+        except NotSupportedError as error:
+            column = self.quote_name(stored.column)
+            if not self.collect_sql and self.look_up(
+                f"SELECT 1 FROM {self._table(stored)} WHERE {column} NOT NULL LIMIT 1"
+            ):
+                raise NotSupportedError(f"{new} cannot change its type. {error}") from None
+            return column

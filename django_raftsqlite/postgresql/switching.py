@@ -1,0 +1,254 @@
+"""Makes an existing database agree with its alias's setting ``compatibility``, in either direction.
+
+The models come from the applied migrations. What an alias's schema editor would create for them is compared with the
+stored schema, so each function here does only what is still needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from django.apps import apps
+from django.db import DataError, IntegrityError, models, router
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.state import ProjectState
+
+from ..sqlite.sql.table_keys import index_terms
+from ..sqlite.text import quoted, tokens
+from .columns import converted_sql
+from .constraints import DEFERRABLE_HINT, deferrable_faults
+from .containers import canonical_sql, is_array
+from .expressions.types import type_of_field
+from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions
+
+ROWS_PER_WRITE = 500
+NAMED_ROWS = 10
+"""The most rows that are named for one column or constraint."""
+
+_READ_AS: dict[str, Any] = {
+    "numeric": models.DecimalField(),
+    **dict.fromkeys(("integer", "duration"), models.FloatField()),
+    **dict.fromkeys(("text", "date", "datetime", "time"), models.TextField()),
+}
+"""For each kind of column, a wider type that includes all that an alias without the setting may have stored."""
+
+
+def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
+    """Do what is still needed, and return what is in the way. An empty list means that the database agrees."""
+    stored = stored_models(connection)
+    if faults := [fault for model in stored for fault in unsupported(connection, model)]:
+        return faults
+    faults, _ = _rewrite_values(connection, stored, inform)
+    tables = [Table(connection, model) for model in stored]
+    if faults := [*faults, *(fault for table in tables for fault in table.faults())]:
+        return faults
+    for table in tables:
+        if changes := list(table.changes()):
+            inform("\n".join(changes))
+            with connection.schema_editor() as editor:
+                table.change(editor)
+    faults, rewritten = _rewrite_values(connection, stored, inform)
+    if rewritten:
+        faults.append("New values have the former form. Does a process still run without the setting?")
+    faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
+    is_on = connection.compatibility == "postgresql"
+    if not is_on:
+        faults += (
+            f"{part} needs the setting, and no model declares it" for part in needing_our_functions(connection)
+        )
+    if not faults:
+        with connection.cursor() as cursor:
+            cursor.execute(MARK if is_on else UNMARK)
+    return faults
+
+
+def _rewrite_values(connection: Any, stored: list[Any], inform: Callable[[str], None]) -> tuple[list[str], int]:
+    """Return the faults, and the number of values that changed."""
+    columns = [values for model in stored for values in Values.of(connection, model)]
+    for values in columns:
+        values.rewrite()
+        if values.rewritten:
+            inform(f"{values.field}: rewrote {values.rewritten} of its values")
+    return [fault for values in columns for fault in values.faults], sum(values.rewritten for values in columns)
+
+
+def stored_models(connection: Any) -> list[Any]:
+    """Return the models that have a table, as the applied migrations describe them."""
+    loader = MigrationLoader(connection)
+    applied = [key for key in loader.applied_migrations if key in loader.graph.nodes]
+    migrated = loader.project_state(applied).apps.get_models(include_auto_created=True)
+    others = ProjectState.from_apps(apps).apps.get_models(include_auto_created=True)
+    tables = set(connection.introspection.table_names())
+    return [
+        model
+        for found, unmigrated in ((migrated, False), (others, True))
+        for model in found
+        if (model._meta.app_label in loader.unmigrated_apps) == unmigrated
+        and model._meta.db_table in tables
+        and model._meta.can_migrate(connection)
+        and router.allow_migrate_model(connection.alias, model)
+    ]
+
+
+def unsupported(connection: Any, model: Any) -> Iterator[str]:
+    """Yield a sentence for each part of a model that cannot work with the alias's setting."""
+    if connection.compatibility == "postgresql":
+        yield from (f"{fault} {DEFERRABLE_HINT}" for fault in deferrable_faults(model, model._meta.constraints))
+        return
+    for field in model._meta.local_concrete_fields:
+        if is_array(field) or field.db_type(connection) == "tsvector":
+            yield f'{field} works only with "compatibility": "postgresql". Remove the field before you switch.'
+
+
+def _key(model: Any) -> str:
+    """Return the SQL that names a row in a message."""
+    return " || ', ' || ".join(f"quote({quoted(field.column)})" for field in model._meta.pk_fields)
+
+
+class Values:
+    """The values of one column, which must have the form that the translated lookups expect."""
+
+    def __init__(self, connection: Any, field: Any, form: str) -> None:
+        self._connection, self.field, self._form = connection, field, form
+        self._table, self._column = quoted(field.model._meta.db_table), quoted(field.column)
+        self.rewritten = 0
+        self.faults: list[str] = []
+
+    @classmethod
+    def of(cls, connection: Any, model: Any) -> Iterator[Values]:
+        """Yield the columns of a model that can hold a value in another form."""
+        for field in model._meta.local_concrete_fields if connection.compatibility == "postgresql" else ():
+            column, kind = quoted(field.column), type_of_field(field).kind
+            form = canonical_sql(field, column) or column
+            if kind in _READ_AS:
+                target = models.BigIntegerField() if kind == "duration" else field
+                form = converted_sql(connection, field, _READ_AS[kind], target)
+            if not field.generated and form != column:
+                yield cls(connection, field, form)
+
+    def rewrite(self) -> None:
+        """Rewrite the values in short writes, and note the rows that cannot be rewritten."""
+        query = f"SELECT rowid FROM {self._table} WHERE rowid > ? ORDER BY rowid LIMIT {ROWS_PER_WRITE}"
+        last: float = float("-inf")
+        while rows := [row for (row,) in look_up(self._connection, query, last)]:
+            self._rewrite(rows)
+            last = rows[-1]
+
+    def _rewrite(self, rows: list[int]) -> None:
+        if len(self.faults) >= NAMED_ROWS:
+            return
+        stale = f"rowid BETWEEN {rows[0]} AND {rows[-1]} AND {self._column} IS NOT {self._form}"
+        try:
+            if look_up(self._connection, f"SELECT 1 FROM {self._table} WHERE {stale} LIMIT 1"):
+                with self._connection.cursor() as cursor:
+                    cursor.execute(f"UPDATE {self._table} SET {self._column} = {self._form} WHERE {stale}")
+                    self.rewritten += cursor.rowcount
+        except (DataError, IntegrityError) as error:
+            if len(rows) > 1:
+                self._rewrite(rows[: len(rows) // 2])
+                self._rewrite(rows[len(rows) // 2 :])
+                return
+            query = f"SELECT {_key(self.field.model)} FROM {self._table} WHERE rowid = {rows[0]}"
+            self.faults += (f"{self.field}, row {key}: {error}" for (key,) in look_up(self._connection, query))
+
+
+def _normalized(sql: object) -> str:
+    return "".join(f" {token.text}" for token in tokens(str(sql))) + " "
+
+
+class Table:
+    """A model's table, compared with what the schema editor would create.
+
+    ``_indexes`` has the statement for each index that is missing or differs, and None for an index that must go.
+    """
+
+    def __init__(self, connection: Any, model: Any) -> None:
+        meta, editor = model._meta, connection.schema_editor(collect_sql=True)
+        self.connection, self.model, self._name = connection, model, quoted(meta.db_table)
+        query = "SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
+        stored = look_up(connection, query, meta.db_table)
+        self._others = {name: sql for kind, name, sql in stored if kind != "table"}
+        written = [_normalized(each) for kind, _, sql in stored if kind == "table" for each in definitions(sql)]
+
+        def has(beginning: str, clause: str = "") -> bool:
+            return any(each.startswith(_normalized(beginning)) and _normalized(clause) in each for each in written)
+
+        self._columns = [
+            field.column
+            for field in meta.local_concrete_fields
+            if (clause := _computed_clause(editor, field)) and not has(quoted(field.column), clause)
+        ]
+        self._checks: dict[str, str] = {}
+        self._indexes: dict[str, Any] = {}
+        for each in (*meta.indexes, *meta.constraints):
+            if isinstance(each, models.CheckConstraint):
+                if _normalized(each.constraint_sql(model, editor)) not in written:
+                    self._checks[each.name] = each._get_check_sql(model, editor)  # type: ignore[attr-defined]
+            elif isinstance(each, models.Index | models.UniqueConstraint) and not has(
+                f"CONSTRAINT {quoted(each.name)}"
+            ):
+                statement = each.create_sql(model, editor) or None
+                if _normalized(statement) != _normalized(self._others.get(each.name)):
+                    self._indexes[each.name] = statement
+
+    def changes(self) -> Iterator[str]:
+        """Yield a line for each change that the table needs."""
+        table = self.model._meta.db_table
+        yield from (f"{table}: rewrite the column {column}" for column in self._columns)
+        yield from (f"{table}: rewrite the constraint {name}" for name in self._checks)
+        for name, statement in self._indexes.items():
+            verb = "drop" if statement is None else "rebuild" if name in self._others else "add"
+            yield f"{table}: {verb} the index {name}"
+
+    def faults(self) -> Iterator[str]:
+        """Name the rows that break a constraint which the table does not have yet."""
+        key, label = _key(self.model), self.model._meta.label
+        queries = {
+            name: f"SELECT {key} FROM {self._name} WHERE NOT ({condition})"
+            for name, condition in self._checks.items()
+        }
+        for name, statement in self._indexes.items():
+            if str(statement).startswith("CREATE UNIQUE"):
+                terms, condition = index_terms(str(statement))
+                queries[name] = (
+                    f"SELECT substr(group_concat({key}, ' and '), 1, 200) FROM {self._name} "
+                    f"WHERE ({condition}) AND ({') NOT NULL AND ('.join(terms)}) NOT NULL "
+                    f"GROUP BY {', '.join(terms)} HAVING count(*) > 1"
+                )
+        for name, query in queries.items():
+            with suppress(DataError):  # change() reports it
+                for (keys,) in look_up(self.connection, f"{query} LIMIT {NAMED_ROWS}"):
+                    yield f"{label}, row {keys}: the constraint {name} does not hold"
+
+    def change(self, editor: Any) -> None:
+        """Make the changes, and keep the indexes and triggers that the model does not declare."""
+        if self._columns or self._checks:
+            self._rebuild(editor)
+            return
+        for name, statement in self._indexes.items():
+            editor.execute(f"DROP INDEX IF EXISTS {quoted(name)}", None)
+            if statement is not None:
+                editor.execute(statement, None)
+
+    def _rebuild(self, editor: Any) -> None:
+        meta = self.model._meta
+        columns = {name for (name,) in editor.look_up("SELECT name FROM pragma_table_xinfo(?)", meta.db_table)}
+        if others := columns ^ {field.column for field in meta.local_concrete_fields}:
+            raise IntegrityError(
+                f"{meta.db_table} must be rebuilt, but the table and its model differ in these columns: "
+                f"{', '.join(sorted(others))}. Make the two agree by a migration."
+            )
+        editor._remake_table(self.model)
+        present = {name for (name,) in editor.look_up("SELECT name FROM sqlite_schema")}
+        for name, sql in self._others.items():
+            if name not in present and name not in self._indexes:
+                editor.execute(sql, None)
+
+
+def _computed_clause(editor: Any, field: Any) -> str | None:
+    """Return the part of a column's definition that contains an expression."""
+    if field.generated:
+        return str(editor._column_generated_sql(field)[0])
+    return f"DEFAULT {editor.db_default_sql(field)[0]}" if field.has_db_default() else None

@@ -1,0 +1,1 @@
+"""The application of a site that switches "compatibility" on for its existing database."""

@@ -1,0 +1,33 @@
+"""Models whose schema depends on the setting."""
+
+from django.db import models
+from django.db.models import CheckConstraint, F, Index, Q, UniqueConstraint
+from django.db.models.functions import Lower, Now, Upper
+
+
+class Member(models.Model):
+    name = models.CharField(max_length=8)
+    seat = models.IntegerField(null=True)
+    card = models.IntegerField(null=True)
+    balance = models.DecimalField(max_digits=6, decimal_places=2, default=0)
+    quarter = models.GeneratedField(
+        expression=F("balance") / 4, output_field=models.DecimalField(max_digits=6, decimal_places=2), db_persist=True
+    )
+    joined = models.DateTimeField(db_default=Now())
+    data = models.JSONField(default=dict)
+
+    class Meta:
+        constraints = [
+            UniqueConstraint(Lower("name"), name="one_name"),
+            UniqueConstraint(fields=["card"], include=["name"], name="one_card"),
+            CheckConstraint(condition=Q(name__startswith="x") | Q(seat__lt=100), name="reserved"),
+        ]
+
+
+class Visit(models.Model):
+    member = models.ForeignKey(Member, models.CASCADE)
+    note = models.TextField(null=True)
+
+    class Meta:
+        constraints = [UniqueConstraint(fields=["member", "note"], nulls_distinct=False, name="one_visit")]
+        indexes = [Index(Upper("note"), name="loud")]

@@ -1,0 +1,183 @@
+"""Migrations, defaults and generated columns give values their column's type and limits, as on PostgreSQL."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import pytest
+from django.contrib.postgres.fields import ArrayField
+from django.db import DataError, NotSupportedError, connection, migrations, models
+from django.db.migrations.state import ProjectState
+from django.db.models import F
+from django.db.models.functions import Cast, Concat, Now, Upper
+
+from .databases import Databases, answer_of
+from .test_constraints import attempt, model_of
+
+
+def text(length: int, **options: Any) -> Any:
+    return models.CharField(max_length=length, **options)
+
+
+def decimal(digits: int, places: int, **options: Any) -> Any:
+    return models.DecimalField(max_digits=digits, decimal_places=places, **options)
+
+
+def applied(state: ProjectState, *operations: Any) -> ProjectState:
+    migration = migrations.Migration("name", "queries")
+    migration.operations = list(operations)
+    with connection.schema_editor() as editor:
+        return migration.apply(state.clone(), editor)
+
+
+def after_migration(field: Any, values: list[Any], operation: Any) -> Any:
+    """Return the outcome of an operation on rows with the values, the rows, and how many each value finds."""
+    create = migrations.CreateModel("Row", [("id", models.AutoField(primary_key=True)), ("v", field)])
+    state = applied(ProjectState(), create)
+    model = state.apps.get_model("queries", "Row")
+    model.objects.bulk_create(model(v=value) for value in values)
+    try:
+        outcome = answer_of(lambda: applied(state, operation))
+        state = outcome.value or state
+        rows = state.apps.get_model("queries", "Row").objects.order_by("id")
+        found = [rows.filter(**row).count() for row in rows.values()]
+        return [outcome.error and outcome.text, list(rows.values()), found]
+    finally:
+        applied(state, migrations.DeleteModel("Row"))
+
+
+MONEY = [Decimal("2.665"), Decimal("-0.125"), Decimal("2.5"), Decimal(10)]
+
+
+@pytest.mark.parametrize(
+    ("old", "values", "new"),
+    [
+        (text(9), ["abc", "abcd"], text(3)),
+        (text(9), ["äöü", "ab     "], text(3)),
+        (text(9, null=True), ["ab     ", None], text(3, default="x", db_column="other")),
+        (decimal(6, 3), MONEY, decimal(6, 2)),
+        (decimal(6, 3), MONEY, decimal(6, 2, db_column="other")),
+        (decimal(6, 3), MONEY, decimal(4, 3)),
+        (decimal(6, 3), MONEY, decimal(9, 4)),
+        (decimal(6, 3, unique=True), [Decimal("1.001"), Decimal("1.002")], decimal(6, 2, unique=True)),
+        (decimal(6, 3), MONEY, models.IntegerField()),
+        (decimal(6, 3), MONEY, text(9)),
+        (models.FloatField(), [2.5, 3.5, 0.1 + 0.2], models.IntegerField()),
+        (models.FloatField(), [2.675, 0.1 + 0.2], decimal(6, 2)),
+        (models.FloatField(), [100.0, 0.1 + 0.2], models.TextField()),
+        (models.BigIntegerField(), [2**31], models.IntegerField()),
+        (models.IntegerField(), [32767], models.SmallIntegerField()),
+        (models.IntegerField(), [0, 7], models.BooleanField()),
+        (models.BooleanField(), [True], text(9)),
+        (text(9), [" 12 "], models.IntegerField()),
+        (text(9), ["1e3"], models.IntegerField()),
+        (text(9), ["1.005"], decimal(6, 2)),
+        (text(40), [str(UUID(int=7))], models.UUIDField()),
+        (models.UUIDField(), [UUID(int=7)], text(40)),
+        (models.DateTimeField(), [datetime(2024, 5, 1, 12, tzinfo=UTC)], models.DateField()),
+        (text(20), ['{"b": 1,"a": 2}'], models.JSONField()),
+        (text(20), ["{"], models.JSONField()),
+        (models.JSONField(), [{"b": 1, "a": "é"}], models.TextField()),
+        (ArrayField(decimal(6, 3)), [MONEY], ArrayField(decimal(6, 2))),
+        (ArrayField(text(9)), [["12"]], ArrayField(models.IntegerField())),
+        (ArrayField(text(9)), [["abcd"]], ArrayField(text(3))),
+        (ArrayField(text(3)), [["abc"]], ArrayField(text(9))),
+        (models.DateField(), [date(2024, 5, 1)], models.DateTimeField()),
+    ],
+)
+def test_an_altered_field_converts_or_refuses_its_values(
+    databases: Databases, old: Any, values: Any, new: Any
+) -> None:
+    databases.same(lambda: after_migration(old, values, migrations.AlterField("Row", "v", new)))
+
+
+def test_a_migration_never_cuts_a_text(databases: Databases) -> None:
+    operation = migrations.AlterField("Row", "v", text(3))
+    theirs, ours = databases.answers(lambda: after_migration(models.TextField(), ["abcd"], operation))
+    assert theirs.value[1] == [{"id": 1, "v": "abc"}]
+    assert ours.value[:2] == [f"raises {DataError.__name__}", [{"id": 1, "v": "abcd"}]]
+
+
+@pytest.mark.parametrize(("values", "outcome"), [([], None), ([1], f"raises {NotSupportedError.__name__}")])
+def test_only_an_empty_column_can_change_to_a_type_without_a_cast(
+    databases: Databases, values: Any, outcome: Any
+) -> None:
+    operation = migrations.AlterField("Row", "v", models.UUIDField())
+    _, ours = databases.answers(lambda: after_migration(models.IntegerField(), values, operation))
+    assert ours.value[0] == outcome
+
+
+def test_foreign_keys_follow_the_conversion_of_their_target(databases: Databases) -> None:
+    def migrate() -> Any:
+        state = applied(
+            ProjectState(),
+            migrations.CreateModel("Key", [("id", models.UUIDField(primary_key=True))]),
+            migrations.CreateModel("Child", [("key", models.OneToOneField("Key", models.CASCADE, primary_key=True))]),
+        )
+        key = state.apps.get_model("queries", "Key").objects.create(id=UUID(int=7))
+        state.apps.get_model("queries", "Child").objects.create(key=key)
+        state = applied(state, migrations.AlterField("Key", "id", text(40, primary_key=True)))
+        found = list(state.apps.get_model("queries", "Key").objects.filter(child__isnull=False).values_list("id"))
+        applied(state, migrations.DeleteModel("Child"), migrations.DeleteModel("Key"))
+        return found
+
+    assert databases.same(migrate).value == [[str(UUID(int=7))]]
+
+
+def generated(expression: Any, field: Any) -> Any:
+    return models.GeneratedField(expression=expression, output_field=field, db_persist=True)
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        decimal(6, 2, default=Decimal("2.665")),
+        decimal(6, 2, db_default=Decimal("2.665")),
+        decimal(6, 2, db_default=models.Value(Decimal(10)) / 3),
+        decimal(3, 2, default=10),
+        text(3, default="abcd"),
+        text(3, db_default="abcd"),
+        text(9, db_default="50%s"),
+        text(9, db_default=Upper(models.Value("é%"))),
+        ArrayField(decimal(6, 2), default=lambda: MONEY),
+        ArrayField(text(3), db_default=["a"]),
+        models.JSONField(db_default={"b": 1, "a": 2}),
+        models.SmallIntegerField(default=32768),
+        generated(F("v") / 3, decimal(6, 2)),
+        generated(F("v") * F("v"), decimal(4, 2)),
+        generated(F("v") % 2, models.IntegerField()),
+        generated(Concat(models.Value("%é"), models.Value("ß")), text(2)),
+        generated(Upper(Concat(Cast("v", text(9)), models.Value("%é"))), text(9)),
+        generated(models.Q(v__gt=Decimal("2.5")), models.BooleanField()),
+    ],
+)
+def test_an_added_field_fills_the_rows_as_on_postgresql(databases: Databases, field: Any) -> None:
+    databases.same(lambda: after_migration(decimal(6, 3), MONEY, migrations.AddField("Row", "w", field)))
+
+
+def test_a_generated_column_rounds_and_refuses_in_each_write(databases: Databases) -> None:
+    model = model_of({"net": decimal(6, 2), "gross": generated(F("net") * Decimal("1.19"), decimal(4, 2))})
+
+    def write() -> Any:
+        outcomes = [attempt(model(net=Decimal(net)).save) for net in ("0.99", "0.50", "99.00")]
+        return (
+            outcomes,
+            model.objects.filter(gross=Decimal("0.60")).count(),
+            model.objects.aggregate(models.Sum("gross")),
+        )
+
+    assert databases.same(write, model).value[:2] == [["ok", "ok", "DataError"], 1]
+
+
+def test_a_default_from_the_clock_finds_its_row(databases: Databases) -> None:
+    model = model_of({"at": models.DateTimeField(db_default=Now()), "day": models.DateField(db_default=Now())})
+
+    def insert() -> int:
+        with connection.cursor() as cursor:
+            cursor.execute(f"INSERT INTO {model._meta.db_table} DEFAULT VALUES")
+        return model.objects.filter(**model.objects.values().get()).count()
+
+    assert databases.same(insert, model).value == 1
