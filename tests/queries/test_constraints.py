@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from decimal import Decimal
 from itertools import count, pairwise
 from typing import Any
 
+import apsw
 import pytest
 from django.apps.registry import Apps
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, NotSupportedError, connection, models, transaction
+from django.db import DatabaseError, NotSupportedError, connection, connections, models, transaction
 from django.db.models import CheckConstraint, Deferrable, F, Q, UniqueConstraint
 from django.db.models.functions import Abs, Lower
+
+from django_raftsqlite.sqlite.replay import row_locks
+from tests.process.cluster import wait_until
 
 from .databases import Databases, as_default
 
@@ -149,3 +155,39 @@ def test_a_deferrable_constraint_is_refused(databases: Databases, deferrable: De
             refusal = pytest.raises(NotSupportedError, match=r"place of queries.Declared.* is deferrable.* Remove")
             with refusal, connection.schema_editor() as editor:
                 change(editor)
+
+
+UPSERT = {"update_conflicts": True, "unique_fields": ["a", "b"], "update_fields": ["name"]}
+
+
+@pytest.mark.parametrize("first_commits", [True, False])
+@pytest.mark.parametrize("options", [{}, {"ignore_conflicts": True}, UPSERT], ids=["insert", "ignore", "upsert"])
+def test_an_insert_waits_for_an_uncommitted_row_with_equal_nulls(
+    databases: Databases, options: dict[str, Any], first_commits: bool
+) -> None:
+    model = row_model(UniqueConstraint(fields=["a", "b"], nulls_distinct=False, name="c"))
+
+    def second(own: Any) -> str:
+        with closing(own), as_default(own):
+            return attempt(lambda: model.objects.bulk_create([model(a=1, name="second")], **options))
+
+    def is_waiting() -> bool:
+        if connection.vendor == "sqlite":
+            with closing(apsw.Connection(str(connection.settings_dict["NAME"]), apsw.SQLITE_OPEN_READONLY)) as file:
+                holders = row_locks.read_holders(file)
+            return any(row_locks.waits_for(holders, name) for name in holders)
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT 1 FROM pg_locks WHERE NOT granted")
+            return bool(cursor.fetchall())
+
+    def race() -> Any:
+        other = connections["default"].copy()
+        other.inc_thread_sharing()
+        with ThreadPoolExecutor(1) as pool, transaction.atomic():
+            model.objects.create(a=1, name="first")
+            outcome = pool.submit(second, other)
+            wait_until("the second insert waits", is_waiting, 10)
+            transaction.set_rollback(not first_commits)
+        return outcome.result(), model.objects.values_list("name", flat=True)
+
+    assert len(databases.same(race, model).value[1]) == 1
