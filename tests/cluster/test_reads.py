@@ -1,4 +1,4 @@
-"""What "bounded" and "session" reads ask of a node with its real threads: how often, and what it answers."""
+"""What reads at the levels "bounded", "session" and "current" ask of a node with its real threads, and how often."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import pytest
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.raft.member import leases
+from django_raftsqlite.raft.members import MAX_READ_LEASE_MS
 from django_raftsqlite.sqlite.errors import NodeFault
 from django_raftsqlite.sqlite.tables import read_base
 from tests.support.nodes import Cluster, cluster, eventually, read, write
@@ -217,3 +219,37 @@ def test_an_apply_that_lags_is_waited_for_even_when_the_leader_says_nothing(
 
     monkeypatch.setattr(Calls, "read_barrier", silent)
     assert host.reach(base.lineage, base.version, timeout=10)
+
+
+def get_long_lease(monkeypatch: pytest.MonkeyPatch, node: ProcessNode) -> None:
+    """Get a read lease that outlasts a test's writes, however slow this machine is."""
+    monkeypatch.setattr(leases, "LEASE_MS", MAX_READ_LEASE_MS)
+    monkeypatch.setattr(leases, "MAX_EXTRA_DELAY_SECONDS", HOUR)
+    eventually(lambda: node.await_current(timeout=10) or node._lease_page.is_current(), "the node has a lease")
+
+
+def test_an_attached_process_reads_current_data_without_calling_its_host(
+    trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    get_long_lease(monkeypatch, guest)
+    for number in range(1, 21):
+        write(trio.nodes[number % 3], "INSERT INTO t VALUES (1)")
+        guest.await_current(timeout=10)
+        assert read(guest, "SELECT count(*) FROM t") == [(number,)]
+    before = guest.figures()["counters"]
+    with monkeypatch.context() as patches:
+        patches.setattr(guest._backends, "call_idempotent", None)
+        for _ in range(5):
+            guest.await_current(timeout=10)
+    after = guest.figures()["counters"]
+    assert [after[name] - before[name] for name in ("current_by_lease", "current_by_leader")] == [5, 0]
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_no_write_waits_for_the_lease_of_a_host_that_has_stopped(
+    trio: Cluster, role: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    number = getattr(trio, role)()
+    get_long_lease(monkeypatch, trio.nodes[number])
+    trio.nodes[number].close()
+    write(trio.nodes[number - 1], "INSERT INTO t VALUES (1)", timeout=MAX_READ_LEASE_MS / 1000 * 0.8)

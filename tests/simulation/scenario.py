@@ -144,7 +144,7 @@ GENTLE = ("exit", "transfer", "kill_guest", "clock_jump", "back_up")
 def make(
     seed: int, *, kinds: dict[str, int] | None = None, shop: bool | None = None, leases: bool | None = False
 ) -> Scenario:
-    """Return the scenario of a seed. If ``shop`` or ``leases`` is None, three of ten seeds have that feature."""
+    """Return the scenario of a seed. With None, three of ten seeds have the shop, and two of ten have leases."""
     chance = random.Random(f"scenario {seed}")
     nodes = chance.choice([1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
     seconds = chance.choice([2.0, 4.0, 6.0])
@@ -267,7 +267,7 @@ def make(
     if shop is None:
         shop = random.Random(f"shop {seed}").random() < 0.3
     if leases is None:
-        leases = random.Random(f"read leases {seed}").random() < 0.3
+        leases = random.Random(f"read leases {seed}").random() < 0.2
     scenario = _with_shop(scenario) if shop else scenario
     return _with_leases(scenario) if leases else scenario
 

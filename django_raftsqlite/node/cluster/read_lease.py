@@ -7,11 +7,10 @@ from typing import Protocol
 
 from ...common.protocols import READ_LEASES_SINCE
 from ...raft.driver import RaftDriver
-from ...raft.member.leases import LEASE_MS
 from ..messages import Host, Message
 
-RENEW_SECONDS = 0.4 * LEASE_MS / 1000
-"""The interval at which a lease that is in use is renewed."""
+RENEW_SHARE = 0.4
+"""The interval at which a lease that is in use is renewed, as a share of the lease's length."""
 RETURN = "node.lease_returned"
 
 
@@ -54,8 +53,9 @@ class ReadLeaseClient:
     def on_answer(self, message: Message) -> None:
         """Take the lease that the leader may have granted with its answer to the barrier in flight."""
         if "lease" in message and self.asks:
-            self._driver.read_lease.accept(*message["lease"])
-            self._watch()
+            seconds, index = message["lease"]
+            self._driver.read_lease.accept(seconds, index)
+            self._watch(RENEW_SHARE * seconds)
 
     def end(self) -> bool:
         """End the lease, and return whether the leader should be told so."""
@@ -63,14 +63,14 @@ class ReadLeaseClient:
             self._driver.read_lease.end()
         return self._ever_asked
 
-    def _watch(self) -> None:
+    def _watch(self, interval: float) -> None:
         if not self._watching:
             self._watching = True
-            self._driver.loop.call_later(RENEW_SECONDS, self._renew_if_used)
+            self._driver.loop.call_later(interval, self._renew_if_used, interval)
 
-    def _renew_if_used(self) -> None:
+    def _renew_if_used(self, interval: float) -> None:
         self._watching = False
         if self._page.valid:
-            self._watch()
+            self._watch(interval)
             if self._page.was_used():
                 self.renew()
