@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from django.db import NotSupportedError, models
+from django.db import DataError, NotSupportedError, models
 from django.db.backends.base.schema import _related_non_m2m_objects  # type: ignore[attr-defined]
 from django.db.models.expressions import Col
 from django.db.models.sql import Query
@@ -79,6 +79,7 @@ class ColumnEditor(ContainerSchema):
         self._conversions = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
         try:
             with self.one_transaction():
+                self._refuse_to_cut_elements(old_field, new_field)
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)
                 for (
                     old,
@@ -91,6 +92,15 @@ class ColumnEditor(ContainerSchema):
         finally:
             self._conversions = []
         return None
+
+    def _refuse_to_cut_elements(self, old, new):
+        """Raise DataError if an array has too long a text, which the conversion would cut."""
+        if is_array(new) and element_type(new).startswith("text(") and not self.collect_sql:
+            unlimited = copy.copy(new)
+            unlimited.base_field = models.TextField()
+            cut, whole = (self._converted(old, old, each) for each in (new, unlimited))
+            if self.look_up(f"SELECT 1 FROM {self._table(old)} WHERE {cut} IS NOT {whole} LIMIT 1"):
+                raise DataError(f"value too long for type {new.db_type(self.connection)} (in {new})")
 
     def execute(self, sql, params=()):
         """Run a statement. A rebuild's copy converts the values, before the new column's affinity can change them."""
