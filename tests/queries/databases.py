@@ -15,6 +15,7 @@ from django.db.models import QuerySet
 from django.db.utils import ConnectionHandler
 from django.test.utils import modify_settings, override_settings
 
+from django_raftsqlite.consistency import used_databases
 from django_raftsqlite.node.registry import close_nodes
 from tests.support.postgresql import running_postgresql
 from tests.support.scratch import scratch_folder
@@ -66,6 +67,7 @@ def as_default(connection: Any) -> Iterator[None]:
     """Make a connection this thread's default database."""
     before = connections["default"]
     connections["default"] = connection
+    used_databases.pop("default", None)  # the package remembers an alias's node, and PostgreSQL has none
     try:
         yield
     finally:
