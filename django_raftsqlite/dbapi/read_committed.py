@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from types import MappingProxyType
 from typing import Any
 
 from ..common.clock import monotonic
@@ -12,7 +13,7 @@ from ..exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Author, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Pinned, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import IS_PUBLISHED, LOCKED, WHOLE, merged
+from ..sqlite.replay.row_locks import CHANGED, IS_PUBLISHED, LOCKED, WHOLE, Held, merged
 from ..sqlite.tables import read_base
 from ..sqlite.text import QUERIES, traits
 from .cooperative import CooperativeTransaction
@@ -149,6 +150,7 @@ class ReadCommittedTransaction(LockingTransaction):
     """
 
     _reads_are_exposed = False  # whether the loss of this turn would take away what a read may have relied on
+    _checked_locks: Held = MappingProxyType({})  # the locks whose loss the script would notice
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         if isinstance(outcome, Result) and outcome.footprint is not None:
@@ -164,9 +166,10 @@ class ReadCommittedTransaction(LockingTransaction):
             self._reads_are_exposed = self.session.base != read_base(self._readers.idle().connection)
 
     def _note_locks(self, locks: Sequence[RowLock]) -> None:
-        held = {} if self._published is None else self._published.held
-        if any(key not in held.get(table, ()) and WHOLE not in held.get(table, ()) for table, key, _ in locks):
-            self._reads_are_exposed = True
+        for table, key, mode in () if self._reads_are_exposed else locks:
+            modes = self._checked_locks.get(table, {})
+            if mode & ~(modes.get(key, 0) | modes.get(WHOLE, 0) | CHANGED):
+                self._reads_are_exposed = True
 
     def _must_compare_reads(self) -> bool:
         return self._reads_are_exposed
@@ -176,7 +179,8 @@ class ReadCommittedTransaction(LockingTransaction):
         if not self.takes_locks:
             return
         steps, self._net, self._script, self._reads_are_exposed = self._net, [], Script(), False
-        if any(step.locks for step in steps):
+        self._checked_locks = merged(lock for step in steps for lock in step.locks)
+        if self._checked_locks:
             self._script.add(self._publication_check())
         done = 0
         for place, savepoint in enumerate(self._savepoints):

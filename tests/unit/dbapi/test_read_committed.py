@@ -413,16 +413,28 @@ def test_queued_batches_wait_in_their_order(site):
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(12,)]
 
 
-@pytest.mark.parametrize("pending", [False, True])
-def test_a_lost_turn_compares_a_read_only_if_it_saw_a_commit_that_was_under_way(site, monkeypatch, pending):
+@pytest.mark.parametrize(
+    ("before", "pending", "conflicts"),
+    [
+        ("SELECT 1", False, False),
+        (FIRST, False, False),
+        ("SELECT 1", True, True),
+        (f"SELECT 1 FROM item WHERE id = 3 {FOR_UPDATE}", False, True),
+        (f"SELECT 1 FROM item WHERE id = 1 {FOR_UPDATE}", False, True),  # a stronger lock than the UPDATE's
+    ],
+)
+def test_a_lost_turn_compares_its_reads_only_if_it_took_a_lock_or_saw_a_pending_commit(
+    site, monkeypatch, before, pending, conflicts
+):
     holder = site.begin(FIRST)
     if pending:
         monkeypatch.setattr(read_committed, "read_base", lambda _: None)
     with holder.lock:  # which keeps the transaction from stepping aside
+        holder.execute(before).fetchall()
         holder.execute("SELECT n FROM item").fetchall()
         holder.transaction.session.rollback()
         site.rows(SECOND)
-        with pytest.raises(TransactionConflict) if pending else nullcontext():
+        with pytest.raises(TransactionConflict) if conflicts else nullcontext():
             holder.commit()
 
 
