@@ -12,7 +12,7 @@ from uuid import UUID
 
 Convert = Callable[[Any], Any]
 
-_SQLITE_DIGITS = Context(prec=15)
+SQLITE_DIGITS = Context(prec=15)
 """The precision with which Django reads a decimal from SQLite."""
 _ALL_DIGITS = Context(prec=MAX_PREC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -79,14 +79,14 @@ def codec_for(postgresql_type: str, zone: tzinfo | None) -> Codec:
 def _read_decimal(value: float | str, step: Decimal | None) -> Decimal:
     if not isinstance(value, float):
         return Decimal(value)
-    number = _SQLITE_DIGITS.create_decimal_from_float(value)
+    number = SQLITE_DIGITS.create_decimal_from_float(value)
     return number if step is None else _ALL_DIGITS.quantize(number, step)
 
 
 def _store_decimal(value: Decimal) -> str:
     if not value.is_finite():
         raise ValueError("SQLite has no such decimal")
-    return str(_SQLITE_DIGITS.plus(value))
+    return str(SQLITE_DIGITS.plus(value))
 
 
 def _read_datetime(text: str, zone: tzinfo | None) -> datetime:
@@ -129,6 +129,8 @@ def _store_json(text: str) -> str:
 _CODECS = {
     "boolean": Codec(lambda value: int(value) if isinstance(value, bool) else value),
     "bytea": Codec(lambda value: bytes(memoryview(value))),
+    "double": Codec(float),
+    "real": Codec(float),
     "date": Codec(date.fromisoformat, str),
     "time": Codec(time.fromisoformat, str),
     "interval": Codec(_read_interval, lambda value: value // _MICROSECOND, repr),

@@ -8,6 +8,8 @@ from typing import Any
 
 from django.db import connections
 
+from ..postgresql.containers import is_array
+from .compatible import is_compatible
 from .engines import CopyFailed, Postgresql
 from .plan import Plan, value_field
 from .tables import Table
@@ -37,7 +39,7 @@ def differences(plan: Plan) -> list[str]:
     source, target = plan.source, plan.target.alias
     if not isinstance(source, Postgresql):
         return []
-    compatible = getattr(connections[target], "compatibility", None) == "postgresql"
+    compatible = is_compatible(connections[target])
     _refuse_fields(plan, compatible=compatible)
     notes = [
         f"{source.alias} sorts text by the locale {locale}, and {target} by code points: B comes before a."
@@ -68,7 +70,7 @@ def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
     for old, _ in plan.pairs:
         for field in filter(None, old.fields):
             kind = field.db_type(connections[old.engine.alias]) or ""
-            if _UNSUPPORTED.fullmatch(kind):
+            if _UNSUPPORTED.fullmatch(kind) or (kind.endswith("]") and not is_array(value_field(field))):
                 refused.append(f"{field} has the type {kind}. Replace it with other fields, such as a JSONField.")
             elif kind.endswith("]") and not compatible:
                 refused.append(f"{field} is an array, which needs {SETTING}.")

@@ -30,7 +30,7 @@ POLL_SECONDS = 0.1
 
 _COPY_ESCAPES = {"\\": r"\\", "\t": r"\t", "\n": r"\n", "\r": r"\r"}
 _COPY_SPECIAL = re.compile(r"[\\\t\n\r]")
-_NATIVE = re.compile(r"smallint|integer|bigint|real|double precision|boolean|bytea|inet")
+_NATIVE = re.compile(r"smallint|integer|bigint|boolean|bytea|inet")
 """The types that both of Django's drivers read without loss. All other types are read as text."""
 _SHORT = re.compile(r"smallint|integer|bigint|real|double|boolean|date\b|time|interval|uuid|inet")
 _COLUMNS = """

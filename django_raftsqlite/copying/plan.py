@@ -10,7 +10,8 @@ from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
 from .codecs import SEARCH_VECTOR, Codec, codec_for, stored_type
-from .engines import CopyFailed, Engine, Postgresql
+from .compatible import codec_of, is_compatible
+from .engines import CopyFailed, Engine
 from .tables import Table
 
 POSTGRESQL_NAME_LENGTH = 63
@@ -86,20 +87,29 @@ class Plan:
 
     def _codecs(self, field: Any, old_type: str, new_type: str) -> list[Codec]:
         """Return a column's codec for the source and for the target."""
-        engines = (self.source, self.target)
-        for engine, column_type in zip(engines, (old_type, new_type), strict=True):
-            if isinstance(engine, Postgresql):
-                field_type = field and field.db_type(connections[engine.alias])
-                if field_type == "uuid" and value_field(field).get_internal_type() in {"CharField", "TextField"}:
-                    field_type = "text"
-                if not (kind := stored_type(field_type or "", column_type)):
-                    raise CopyFailed(
-                        f"{field} needs a column of the type {field_type}, but has one of {column_type} in "
-                        f"{engine.alias}. Change the column or the field"
-                    )
-                return [codec_for(kind, each.zone) for each in engines]
-        shifts = old_type == "datetime" and self.source.zone != self.target.zone
-        return [codec_for("timestamp", each.zone) if shifts else Codec() for each in engines]
+        sides = [connections[each.alias] for each in (self.source, self.target)]
+        kind = "timestamp" if old_type == "datetime" and self.source.zone != self.target.zone else ""
+        for side, column_type in zip(sides, (old_type, new_type), strict=True):
+            if side.vendor == "postgresql":
+                kind = _stored_type(field, side, column_type)
+        if field and any(map(is_compatible, sides)):
+            special = [codec_of(value_field(field), each) for each in sides]
+            if None not in special:
+                return list(filter(None, special))
+        return [codec_for(kind, each.timezone) if kind else Codec() for each in sides]
+
+
+def _stored_type(field: Any, connection: Any, column_type: str) -> str:
+    """Return the type of PostgreSQL whose form a field reads. Raises CopyFailed if the column does not fit."""
+    field_type = field and field.db_type(connection)
+    if field_type == "uuid" and value_field(field).get_internal_type() in {"CharField", "TextField"}:
+        field_type = "text"
+    if kind := stored_type(field_type or "", column_type):
+        return kind
+    raise CopyFailed(
+        f"{field} needs a column of the type {field_type}, but has one of {column_type} in {connection.alias}. "
+        "Change the column or the field"
+    )
 
 
 def value_field(field: Any) -> Any:

@@ -7,13 +7,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..exceptions import DataError
 from ..sqlite.text import quoted
 from .codecs import Codec, Convert
 from .engines import CopyFailed, Engine, Rows
 
 KEYS_PER_QUERY = 200
 
-_BAD_VALUE = (ValueError, TypeError, ArithmeticError)
+_BAD_VALUE = (ValueError, TypeError, ArithmeticError, DataError)
 
 
 @dataclass(frozen=True)

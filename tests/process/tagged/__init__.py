@@ -1,0 +1,1 @@
+"""An application with arrays and search vectors."""
