@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 
 from ..backups.progress import Progress
 from ..sqlite.text import quoted
@@ -15,7 +14,8 @@ from .tables import Table
 class Copy:
     """One copy between two open transactions. Its methods raise CopyFailed or a driver's error.
 
-    ``notes`` tells what was not copied exactly. ``written`` has each table of the target with its digest.
+    ``notes`` tells what was not copied exactly. ``written`` has each table of the target, with a checksum
+    of its stored rows.
     """
 
     def __init__(self, source: Engine, target: Engine) -> None:
@@ -37,11 +37,12 @@ class Copy:
         changes: list[str] = []
         with progress.rows("comparing", self.rows) as advance:
             for (old, new), expected in zip(self._pairs, digests, strict=True):
-                digest = 0
-                for rows in new.batches():
-                    digest += new.digest(rows)
+                digest = checksum = 0
+                for rows in self._target.read(new.name, new.columns):
+                    digest += new.digest(new.decode(rows))
+                    checksum += sum(map(hash, rows))
                     advance(len(rows))
-                self.written.append((new, digest))
+                self.written.append((new, checksum))
                 if digest != expected:
                     changes += new.changes(old)
         if changes and not inexact:
@@ -51,8 +52,8 @@ class Copy:
 
     def first_difference(self, target: Engine) -> str | None:
         """Read the committed rows through a new connection, and name a model whose rows are not those written."""
-        for table, digest in self.written:
-            if sum(map(table.digest, replace(table, engine=target).batches())) != digest:
+        for table, checksum in self.written:
+            if sum(sum(map(hash, rows)) for rows in target.read(table.name, table.columns)) != checksum:
                 return str(table.model._meta.label)
         return None
 

@@ -31,16 +31,15 @@ def site(tmp_path_factory):
 
 
 def test_arrays_and_vectors_are_read_and_found_after_a_copy_in_each_direction(site):
-    original = site("posts('pg')")
-    assert original[1] == [[1]] * 13
+    assert site("original = posts('pg')", "original[1]") == [[1]] * 13
     assert "default lacks" not in site.raft(IN)
-    assert site("posts('default')") == original
+    assert site("posts('default') == original")
     site("Post.objects.using('pg').all().delete()", "Post.objects.all().delete()", "0")
     site("fill_posts('default')", "sql('default', 'UPDATE tagged_post SET id = id - 3')")
     as_copied_earlier = "UPDATE tagged_post SET grid = '{{1,NULL},{-3,4}}' WHERE id = 1"
     site(f"sql('default', {as_copied_earlier!r})")
     site.raft(OUT)
-    assert site("posts('pg')") == original
+    assert site("posts('pg') == original")
 
 
 @pytest.mark.parametrize(

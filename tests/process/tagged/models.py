@@ -51,4 +51,4 @@ def posts(using):
     found = Post.objects.using(using).order_by("pk")
     conditions = [{name: value} for name, (_, value) in ARRAYS.items() if name != "documents"]  # Django cannot
     conditions += [{name: SearchQuery("lanterns", config="simple")} for name in ("stored", "computed")]
-    return repr(list(found.values_list())), [[post.pk for post in found.filter(**each)] for each in conditions]
+    return list(found.values_list()), [[post.pk for post in found.filter(**each)] for each in conditions]
