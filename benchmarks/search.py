@@ -103,9 +103,8 @@ def main() -> None:
                     cursor.execute(INDEXES)
                     columns.append(measure(connection, queries(words), options.repeat))
     here, scanning, indexed = columns
-    print(
-        f"| {options.rows:,} rows | here | PostgreSQL, scanning | ratio | PostgreSQL, GIN index |\n|---|---|---|---|---|"
-    )
+    print(f"| {options.rows:,} rows | here | PostgreSQL, scanning | ratio | PostgreSQL, GIN index |")
+    print("|---|---|---|---|---|")
     for name, (seconds, answer) in here.items():
         assert answer == scanning[name][1], name
         theirs, quick = scanning[name][0], f"{indexed[name][0] * 1000:,.1f} ms" if name in indexed else ""
