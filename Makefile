@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -176,6 +176,12 @@ storages: $(INSTALLED)  ## Backups and the archive on S3, Google Cloud Storage a
 
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
+
+bench-search: $(INSTALLED)  ## Full-text search and trigrams, beside PostgreSQL with and without indexes: ROWS=200000.
+	$(BIN)/python -m benchmarks.search --rows $(or $(ROWS),200000)
+
+search-answers: $(INSTALLED)  ## The functions of search and trigrams on random input, compared with PostgreSQL: SEEDS=10000. TEXTS=django/docs adds paragraphs.
+	$(BIN)/python -m tests.support.search_comparison $(or $(SEEDS),10000) $(TEXTS)
 
 bench-copy: $(INSTALLED)  ## Time and memory of raft copy from and to PostgreSQL, beside dumpdata and loaddata: ROWS=1000000.
 	$(BIN)/python -m benchmarks.copying --rows $(or $(ROWS),1000000)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import threading
 from contextlib import closing
 
@@ -91,13 +90,14 @@ def test_stemming_is_noticed_in_the_middle_of_a_long_statement():
 
 @pytest.mark.slow
 def test_the_update_of_a_whole_table_ends_as_a_long_migration_does(tmp_path, monkeypatch):
-    """Each node computes for longer than any timeout. The author stops waiting, and yet nothing is aborted."""
+    """The trial and each node compute for longer than any timeout. The author stops waiting, and yet nothing is aborted."""
     released, lexemes, author = threading.Event(), configurations.Configuration.lexemes, threading.current_thread()
-    interval, began = sys.getswitchinterval(), monotonic()
 
     def slowly(self, text):
-        while threading.current_thread() is not author and not released.wait(interval):
-            assert monotonic() < began + 2 * DEADLINE
+        if threading.current_thread() is author:  # the trial
+            released.wait(0.7)
+        else:
+            assert released.wait(2 * DEADLINE)
         return lexemes(self, text)
 
     settings = {"timeout": 0.5, "apply_timeout": 0.5, "election_timeout": 1.0, "durable": False}

@@ -97,6 +97,17 @@ def test_a_generated_vector_follows_its_row(databases):
     assert databases.same(change, Generated).value[1:] == ["'dogs':3 'run':1A 'the':2", [1]]
 
 
+def test_assigning_a_source_to_itself_gives_a_generated_vector_the_new_stems(databases, monkeypatch):
+    def upgrade():
+        Generated.objects.create(title="Flying")
+        with monkeypatch.context() as patched:
+            patched.setattr(configurations.Configuration, "lexemes", lambda _self, text: ("new",) * bool(text))
+            Generated.objects.update(title=F("title"))
+        return Generated.objects.get().vector
+
+    assert databases.answers(upgrade, Generated)[1].value == "'new':1A"
+
+
 def test_a_projects_own_func_may_name_postgresqls_functions(databases):
     def call():
         Post.objects.create(title="Crème brûlée")

@@ -69,12 +69,14 @@ class Configuration:
 def configuration(name: str) -> Configuration:
     """Return the configuration of this name. Raises ProgrammingError, or ImportError without the stemmer."""
     plain = lower(name).removeprefix("pg_catalog.")
-    if plain in LANGUAGES.split():
-        _stemmer(plain)
-    elif plain != "simple":
+    if plain != "simple" and plain not in LANGUAGES.split():
         known = ", ".join(["simple", *LANGUAGES.split()])
         raise ProgrammingError(f'text search configuration "{name:.80}" does not exist: use one of {known}')
-    return Configuration(plain)
+    if plain != name:
+        return configuration(plain)  # all spellings share the caches of words
+    if name != "simple":
+        _stemmer(name)
+    return Configuration(name)
 
 
 @cache
