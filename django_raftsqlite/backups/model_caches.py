@@ -55,6 +55,7 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
 def _lineage(alias: str) -> bytes | None:
     """Return the lineage that a query would read, or None if this process reads no node under that alias."""
     with suppress(Error):
-        if alias in used_databases and (node := Gateway.find(used_databases[alias])) is not None:
+        ours = alias in used_databases and connections[alias].vendor == "sqlite"  # a thread may replace a connection
+        if ours and (node := Gateway.find(used_databases[alias])) is not None:
             return seen[0][0] if (seen := snapshot(connections[alias])) else node.position().lineage
     return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, cached_property, lru_cache
@@ -17,6 +18,7 @@ from django.db.models.sql import compiler as django_compiler
 
 from .. import compiler as plain_compiler
 from ..dbapi.capabilities import UpgradeUnfinished
+from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .containers import is_array
@@ -265,9 +267,26 @@ class SQLUpdateCompiler(_Writing, django_compiler.SQLUpdateCompiler):
         try:
             with self.connection.wrap_database_errors:
                 sql, params = super().as_sql()
-                return sql, bound(params)
+                return self._reading_old_rows(sql), bound(params)
         finally:
             self.query.values = values
+
+    def _reading_old_rows(self, sql: str) -> str:
+        """Keep a subquery in SET from seeing the rows that the statement has already changed.
+
+        With a FROM clause, SQLite computes all new values before it changes the first row.
+        """
+        if not has_keyword(sql, "SELECT"):
+            return sql
+        depth, end = 0, len(sql)
+        for found in re.finditer(r"[()]| WHERE | RETURNING ", masked(sql)):
+            depth += {"(": 1, ")": -1}.get(found[0], 0)
+            if depth == 0 and len(found[0]) > 1:
+                end = found.start()
+                break
+        if not has_keyword(sql[:end], "SELECT"):
+            return sql
+        return f"{sql[:end]} FROM (SELECT 1){sql[end:]}"
 
 
 class SQLDeleteCompiler(_Writing, django_compiler.SQLDeleteCompiler):

@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import cached_property
 from typing import Any
 
-from django.db import DataError, NotSupportedError, ProgrammingError
+from django.db import DataError, IntegrityError, NotSupportedError, ProgrammingError
 
 from .databases import Answer
 from .grammar import Tree
@@ -34,6 +34,17 @@ class Difference:
             code = f"ExpressionWrapper({part.code}, BooleanField())" if part.symbol == "cond" else part.code
             found.append((part, *self.answers(f"Item.objects.order_by('id').values_list({code}, flat=True)")))
         return found
+
+    def fails_both_ways(self) -> bool:
+        """Return whether the case is an update that fails on both databases, for each row alone in the same way."""
+        found = re.match(
+            r"\(?(Item\.objects(?:\.filter\(.*\))?)(\.update\(.*?\))(?:, \[Item\.objects\.filter\(.*)?$",
+            self.tree.code,
+        )
+        if found is None:
+            return False
+        singly = [self.answers(f"{found[1]}.filter(id={row}){found[2]}") for row in range(1, 13)]
+        return all(type(expected.error) is type(seen.error) for expected, seen in singly)
 
     def differs_only(self, accept: Callable[[Any, Any], bool]) -> bool:
         """Return whether both answers have one shape, and each pair of values is equal or accepted."""
@@ -118,6 +129,8 @@ def _order_of_evaluation(difference: Difference) -> bool:
     errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
     if not any(isinstance(error, DataError) for error in errors):
         return False
+    if {type(error) for error in errors} == {DataError, IntegrityError} and difference.fails_both_ways():
+        return True
     planned = (
         "filter",
         "exclude",

@@ -191,7 +191,7 @@ class _Translator:
                 raise _invalid("brackets [] not balanced")
             if self._take(r"\[[.=]"):
                 raise _unsupported("a collating element or an equivalence class")
-            found = self._take(r"\[:([a-z]*):\]")
+            found = self._take(r"\[:(.*?)(?::\]|\Z)")
             low = high = self._class(found[1]) if found else self._item()
             if self._take(r"-(?=[^\]])"):
                 high = self._item()
@@ -202,7 +202,10 @@ class _Translator:
 
     def _class(self, name: str) -> Ranges:
         if name in {"graph", "print"}:
-            return [*unicode.ranges("alnum"), *unicode.ranges("punct"), *[(32, 32)] * (name == "print")]
+            spaces = (
+                each for each in unicode.ranges("space") if name == "print" and each[0] not in {9, 0x85, 0x2028}
+            )
+            return [*unicode.ranges("alnum"), *unicode.ranges("punct"), *spaces]
         if name == "word":
             return [*unicode.ranges("alnum"), (95, 95)]
         if name in {"alnum", "alpha", "digit", "lower", "punct", "space", "upper"}:
