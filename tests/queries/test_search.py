@@ -108,6 +108,14 @@ def test_assigning_a_source_to_itself_gives_a_generated_vector_the_new_stems(dat
     assert databases.answers(upgrade, Generated)[1].value == "'new':1A"
 
 
+def test_a_column_may_name_the_configuration(databases):
+    def search():
+        Post.objects.bulk_create(Post(title="Chevaux", language=language) for language in ("french", "simple"))
+        return ids(Post.objects.filter(title__search=SearchQuery("cheval", config=F("language"))))
+
+    assert databases.same(search, Post).value == [1]
+
+
 def test_a_projects_own_func_may_name_postgresqls_functions(databases):
     def call():
         Post.objects.create(title="Crème brûlée")

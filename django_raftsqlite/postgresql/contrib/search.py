@@ -69,7 +69,7 @@ def _headline(node: Any, compiler: Any) -> Sql:
 def _match(node: Any, compiler: Any) -> Sql:
     lhs, rhs = node.lhs, node.rhs
     if isinstance(node, lookups.SearchLookup) and not isinstance(lhs.output_field, search.SearchVectorField):
-        lhs = search.SearchVector(lhs, config=getattr(rhs, "config", None))
+        lhs = search.SearchVector(lhs, config=getattr(rhs, "config", None)).resolve_expression(compiler.query)
     if not isinstance(rhs, search.SearchQuery | search.CombinedSearchQuery):
         rhs = search.SearchQuery(rhs, config=getattr(lhs, "config", None))
     if node.bilateral_transforms:
