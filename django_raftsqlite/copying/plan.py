@@ -29,7 +29,7 @@ class Plan:
         pairs: dict[str, tuple[Table, Table]] = {}
         omitted: dict[str, list[str]] = {}
         virtual = source.derived - source.tables.keys()
-        accounted = {"django_migrations", *source.parts, *source.views}
+        accounted = {"django_migrations", *source.parts, *source.derived, *(source.views & target.tables.keys())}
         for model in sorted(apps.get_models(include_auto_created=True), key=lambda each: not each._meta.managed):
             old, new = (Table(each, model, _table_name(each, model)) for each in (source, target))
             if model._meta.proxy or old.name in pairs or new.name in target.derived or old.name in virtual:
@@ -141,7 +141,7 @@ def _reason_to_omit(old: Table, new: Table) -> str | None:
     if old in missing:
         raise CopyFailed(f"{old.engine.alias} has no table {old.name} for {label}: check its NAME and search_path")
     if not _is_table(new):
-        raise CopyFailed(f"{new.name} is a view in {new.engine.alias}, but {label} needs a table to take its rows")
+        raise CopyFailed(f"{new.name} is a view in {new.engine.alias}, but {label} is managed and needs a table")
     return None
 
 

@@ -58,11 +58,11 @@ def assert_equal(site):
 def test_a_model_is_read_through_a_view_or_a_partition_and_refused_without_a_table(site):
     pg(site, "ALTER TABLE arriving_invoice RENAME TO v2; CREATE VIEW arriving_invoice AS SELECT * FROM v2")
     pg(site, "DELETE FROM v2 WHERE id = 3; CREATE TABLE sales (LIKE arriving_refund) PARTITION BY RANGE (id)")
-    pg(site, "ALTER TABLE sales ATTACH PARTITION arriving_refund DEFAULT")
-    site.raft(IN)
+    pg(site, "ALTER TABLE sales ATTACH PARTITION arriving_refund DEFAULT; CREATE VIEW report AS SELECT 1")
+    assert "in default: report, sales, v2." in site.raft(IN)
     assert_equal(site)
     assert site("Invoice.objects.create().pk") == 4, "the sequence behind the view counts"
-    assert "arriving.Invoice needs a table" in site.raft(OUT, status=1)
+    assert "arriving.Invoice is managed and needs a table" in site.raft(OUT, status=1)
     pg(site, "DROP VIEW arriving_invoice")
     assert "pg has no table arriving_invoice for arriving.Invoice" in site.raft(IN, status=1)
 
