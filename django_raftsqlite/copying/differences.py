@@ -11,7 +11,7 @@ from django.db import connections
 from ..postgresql.containers import is_array
 from .compatible import is_compatible
 from .engines import CopyFailed, Postgresql
-from .plan import Plan, value_field
+from .plan import POSTGRESQL_NAME_LENGTH, Plan, value_field
 from .tables import Table
 
 SETTING = 'OPTIONS["compatibility"] = "postgresql"'
@@ -22,6 +22,10 @@ _WITHOUT_SETTING = {
     "JSONField": "JSON is compared as text, so that a lookup misses an object whose keys have another order",
     "SearchVectorField": "Search vectors cannot be searched or updated",
 }
+_SCHEMA = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND sql IS NOT NULL"
+_UNIQUE = """
+SELECT i.name, c.name FROM pragma_index_list(?) i, pragma_index_info(i.name) c WHERE "unique" AND NOT partial
+"""
 _TRIGGERS = "SELECT tgname FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(%s)) AND NOT tgisinternal"
 _COLLATED = """
 SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_collation c ON c.oid = attcollation
@@ -81,12 +85,16 @@ def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
 def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
     """Yield the constraints, triggers and collations that only the source's table has, each with a heading."""
     label, target = old.model._meta.label, new.engine.alias
-    theirs, ours = _constraints(old), _constraints(new)
-    # Each backend has its own names for the constraints that belong to fields.
-    alike = {(frozenset(each["columns"]), each["unique"]) for each in ours.values()}
-    for name, each in theirs.items():
-        unnamed = each["unique"] or re.search(r"_check\d*$", name)
-        if name not in ours and not (unnamed and (frozenset(each["columns"]), each["unique"]) in alike):
+    schema = " ".join(sql for (sql,) in new.engine.run(_SCHEMA, new.name))
+    unique: dict[str, set[str]] = {}
+    for index, column in new.engine.run(_UNIQUE, new.name):
+        unique.setdefault(index, set()).add(column)
+    checked = [{each.column} for each in old.fields if each and each.db_check(connections[old.engine.alias])]
+    for name, each in _constraints(old).items():
+        # Each backend has its own names for the constraints that belong to fields.
+        alike = list(unique.values()) if each["unique"] else checked if re.search(r"_check\d*$", name) else []
+        spelled = re.escape(name) + (r"\b" if len(name) < POSTGRESQL_NAME_LENGTH else "")
+        if set(each["columns"]) not in alike and not re.search(rf'(?:CONSTRAINT|UNIQUE INDEX) "?{spelled}', schema):
             yield f"{target} does not enforce these constraints", f"{name} of {label}"
     kept = {name for (name,) in new.engine.run("SELECT name FROM sqlite_master WHERE type = 'trigger'")}
     for (name,) in old.engine.run(_TRIGGERS, old.name):
@@ -100,8 +108,6 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
 def _constraints(table: Table) -> dict[str, Any]:
     """Return a table's unique, check and exclusion constraints, as Django's introspection describes them."""
     connection = connections[table.engine.alias]
-    if table.name in table.engine.views:
-        return {}
     with connection.cursor() as cursor:
         found = connection.introspection.get_constraints(cursor, table.name)
     return {

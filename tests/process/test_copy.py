@@ -14,6 +14,7 @@ DATABASES["plain"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "plain.sql
 DATABASES["master"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "master.sqlite3"}
 DATABASES["berlin"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "berlin.sqlite3", "TIME_ZONE": "Europe/Berlin"}
 DATABASES["empty"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "empty.sqlite3"}
+DATABASES["nameless"] = {"ENGINE": "django.db.backends.sqlite3"}
 DATABASES["same"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "./db.sqlite3"}
 OPTIONS["isolation_level"] = "read committed"
 """
@@ -97,6 +98,7 @@ def test_inexact_accepts_rounded_values_and_counts_them(site):
 def test_wrong_aliases_and_different_schemas_are_refused(site):
     for words, message in {
         "--from typo --to default": "DATABASES has default, ",
+        "--from nameless --to default": "supply the NAME",
         "--from default --to same": "the same database",
         "--from pg --to plain": 'ENGINE is "django_raftsqlite"',
         "--from default --to empty": "empty lacks 14 of the other database's migrations",

@@ -38,7 +38,7 @@ def test_arrays_and_vectors_are_read_and_found_after_a_copy_in_each_direction(si
     site("fill_posts('default')", "sql('default', 'UPDATE tagged_post SET id = id - 3')")
     as_copied_earlier = "UPDATE tagged_post SET grid = '{{1,NULL},{-3,4}}' WHERE id = 1"
     site(f"sql('default', {as_copied_earlier!r})")
-    site.raft(OUT)
+    assert "Not copied" not in site.raft(OUT)
     assert site("posts('pg') == original")
 
 

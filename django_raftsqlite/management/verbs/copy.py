@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import apsw
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import Error, connections
 from django.db.migrations.loader import MigrationLoader
@@ -60,7 +61,7 @@ def run(context: Context) -> None:
             with _opened(target, writes=True) as engine:
                 copy = _copy(source, engine)
         _check_committed(copy, target)
-    except CopyFailed as error:
+    except (CopyFailed, ImproperlyConfigured) as error:
         raise CommandError(f"nothing was changed: {error}") from error
     except (Error, apsw.Error, old.Database.Error, new.Database.Error) as error:
         raise CommandError(f"the copy failed, and can be run again: {error}") from error

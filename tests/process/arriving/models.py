@@ -37,7 +37,10 @@ class Refund(models.Model):
     gross = models.IntegerField(null=True, unique=True)
 
     class Meta:
-        constraints = (models.UniqueConstraint(fields=["id", "text"], include=["gross"], name="covering"),)
+        constraints = (
+            models.UniqueConstraint(fields=["id", "text"], include=["gross"], name="covering"),
+            models.CheckConstraint(condition=~models.Q(gross__in=range(-3500, 0)), name="too_long_for_sqlparse"),
+        )
 
 
 def sql(using, statement):
