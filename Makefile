@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite django-baseline third-party django-redis http-clients storages clean
+.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -166,6 +166,9 @@ django-suite: $(INSTALLED)  ## Django's own tests on this backend: DJANGO=5.2 LA
 	$(SUITE) $(if $(LABELS),--labels "$(LABELS)") --nodes $(or $(NODES),1) --parallel $(or $(PARALLEL),1) \
 	  $(if $(ATTACHED),--attached) $(if $(RATIO),--ratio) $(if $(ISOLATION),--isolation-level "$(ISOLATION)") \
 	  $(if $(COMPATIBILITY),--compatibility $(COMPATIBILITY))
+
+postgres-tests: $(INSTALLED)  ## Django's own tests of arrays, aggregates, search, trigrams and unaccent: DJANGO=5.2 LABELS="array.TestQuerying"
+	$(BIN)/python -m tests.django_suite.postgres_tests --django $(DJANGO) $(LABELS)
 
 django-baseline: $(INSTALLED)  ## Run them on django.db.backends.sqlite3 and keep the result, which django-suite compares with.
 	$(SUITE) --baseline --refresh --parallel $(or $(PARALLEL),1)

@@ -17,6 +17,8 @@ from typing import Any
 from tests.queries.databases import as_default, running_databases
 
 # isort: split
+from django.contrib.postgres.aggregates import ArrayAgg
+from django.contrib.postgres.fields import ArrayField
 from django.db import models, transaction
 from django.db.models import Avg, F, Max, StdDev, Sum, Variance
 from django.db.models import functions as fn
@@ -59,6 +61,23 @@ QUERIES: dict[str, Callable[[Any], Any]] = {
     "JSON key": lambda rows: rows.filter(data__size=3).count(),
     "JSON key greater": lambda rows: rows.filter(data__size__gt=3).count(),
     "JSON contains": lambda rows: rows.filter(data__contains={"tags": ["river"]}).count(),
+    "JSON contains a number": lambda rows: rows.filter(data__contains={"size": 3}).count(),
+    "JSON has_key": lambda rows: rows.filter(data__has_key="colour").count(),
+    "JSON key as text": lambda rows: rows.filter(data__tags__0__istartswith="riv").count(),
+    "JSON icontains": lambda rows: rows.filter(data__icontains="river").count(),
+    "JSON order": lambda rows: list(rows.order_by("data__size", "id").values_list("id")[:20]),
+    "JSON group": lambda rows: list(rows.values("data__size").annotate(Max("id")).order_by("data__size")),
+    "array equal": lambda rows: rows.filter(tags=["river", "Kai"]).count(),
+    "array contains": lambda rows: rows.filter(tags__contains=["river", "Kai"]).count(),
+    "array overlap": lambda rows: rows.filter(tags__overlap=["river", "Kai", "José"]).count(),
+    "array contained_by": lambda rows: rows.filter(tags__contained_by=["river", "Kai", "José"]).count(),
+    "array contains a number": lambda rows: rows.filter(sizes__contains=[7]).count(),
+    "array length": lambda rows: rows.filter(tags__len=2).count(),
+    "array index": lambda rows: rows.filter(tags__1="river").count(),
+    "array slice": lambda rows: rows.filter(tags__0_2=["river", "Kai"]).count(),
+    "array greater": lambda rows: rows.filter(sizes__gt=[500]).count(),
+    "array order": lambda rows: list(rows.order_by("sizes", "id").values_list("id")[:20]),
+    "array ArrayAgg": lambda rows: rows.aggregate(x=ArrayAgg("team", distinct=True)),
 }
 
 
@@ -75,6 +94,8 @@ def _model() -> Any:
         start = models.DateTimeField()
         end = models.DateTimeField()
         data = models.JSONField()
+        tags = ArrayField(models.CharField(max_length=10))
+        sizes = ArrayField(models.IntegerField())
 
         class Meta:
             app_label = "queries"
@@ -100,6 +121,8 @@ def _row(draw: random.Random) -> dict[str, Any]:
             "tags": draw.sample(WORDS, draw.randrange(3)),
             "on": draw.random() < 0.5,
         },
+        "tags": draw.sample(WORDS, draw.randrange(6)),
+        "sizes": draw.sample(range(1000), draw.randrange(6)),
     }
 
 

@@ -12,6 +12,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 
 from .checks import caches as cache_checks
 from .checks import compatibility as compatibility_checks
+from .checks import contrib as contrib_checks
 from .checks import node as node_checks
 from .checks import search as search_checks
 from .checks import settings as settings_checks
@@ -33,8 +34,10 @@ class DatabaseValidation(BaseDatabaseValidation):
         alias, settings_dict = self.connection.alias, self.connection.settings_dict
         found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
         configuration = _configured(alias, settings_dict)
-        if configuration is not None and _is_readable(configuration):
-            found += compatibility_checks.of_database(self.connection)
+        if configuration is not None:
+            readable = _is_readable(configuration)
+            found += compatibility_checks.of_database(self.connection) if readable else ()
+            found += contrib_checks.of_migrations(self.connection, configuration, readable=readable)
         return found
 
 
@@ -55,6 +58,7 @@ def check_settings(
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
     found += compatibility_checks.of_constraints(configurations)
+    found += contrib_checks.of_models(configurations)
     return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 
 

@@ -13,12 +13,15 @@ from django.db.models.sql import Query
 from .assignment import assigned, assigned_expression
 from .container_schema import ContainerSchema
 from .containers import element_type, is_array, is_container
+from .expressions.containers import as_container
 from .expressions.types import NUMBERS, column_field, type_of_field
 
 
 def converted_sql(connection: Any, field: Any, source: Any, target: Any) -> str:
     """Return the SQL that reads a field's column as the field ``source``, and converts the value for ``target``."""
-    return _literal_sql(connection, Query(None), assigned_expression(target, Col(None, field, source)))  # type: ignore[arg-type]
+    column = Col(None, field, source)  # type: ignore[arg-type]
+    value = as_container(column, target, cuts=False) if is_array(target) else assigned_expression(target, column)
+    return _literal_sql(connection, Query(None), value)
 
 
 def _literal_sql(connection: Any, query: Any, expression: Any) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .containers import is_array, is_container
+from .expressions.text import BYTEWISE
 
 
 def can_build(method: str, fields: Sequence[Any], opclasses: Sequence[str]) -> bool:
@@ -30,6 +31,9 @@ class ContainerSchema(PlainSchemaEditor):
     def _iter_column_sql(self, declared: str, params: Any, model: Any, field: Any, *others: Any) -> Any:
         declared = "text" if is_array(field) else declared
         return super()._iter_column_sql(declared, params, model, field, *others)  # type: ignore[misc]
+
+    def _collate_sql(self, collation: str, *others: Any) -> Any:
+        return super()._collate_sql("BINARY" if collation in BYTEWISE else collation, *others)  # type: ignore[misc]
 
     def add_index(self, model: Any, index: Any, concurrently: bool = False) -> None:  # noqa: ARG002 - PostgreSQL's
         super().add_index(model, index)

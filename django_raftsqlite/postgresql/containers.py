@@ -54,8 +54,11 @@ def element_field(field: Any) -> Any:
     return element_field(column_field(field).base_field) if is_array(field) else field
 
 
-def element_type(field: Any, connection: Any = None, *, limits: bool = True) -> str:
-    """Return the name that the SQL functions for arrays have for the type of :func:`element_field`."""
+def element_type(field: Any, connection: Any = None, *, limits: bool = True, cuts: bool = True) -> str:
+    """Return the name that the SQL functions for arrays have for the type of :func:`element_field`.
+
+    Too long a text is cut, as by the cast that Django writes for each array. Without ``cuts``, it is an error.
+    """
     field = element_field(field)
     found = type_of_field(field)
     if found.kind == "datetime":
@@ -66,7 +69,7 @@ def element_type(field: Any, connection: Any = None, *, limits: bool = True) -> 
     if limits and found.kind == "numeric" and None not in (field.max_digits, field.decimal_places):
         return f"numeric({field.max_digits},{field.decimal_places})"
     if limits and found.kind == "text" and field.max_length and field.get_internal_type() != "TextField":
-        return f"text({field.max_length})"
+        return f"{'text' if cuts else 'varchar'}({field.max_length})"
     return "text" if found.kind == "other" else found.kind
 
 
@@ -80,7 +83,7 @@ def stored_array(prepared: Any, field: Any, *, limits: bool = True) -> str | Non
 def canonical_sql(field: Any, column: str) -> str | None:
     """Return the SQL that rewrites any earlier form of a column's values, or None if the field is no container."""
     if is_array(field):
-        return f"pg1_array({column}, '{element_type(field)}')"
+        return f"pg1_array({column}, '{element_type(field, cuts=False)}')"
     return f"pg1_json({column})" if is_json(field) else None
 
 

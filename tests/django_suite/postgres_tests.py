@@ -23,7 +23,20 @@ FEWEST_PASSES = 200
 _NO_DATABASE = "PostgreSQL specific tests"
 _GUARD = f'@unittest.skipUnless(connection.vendor == "postgresql", "{_NO_DATABASE}")\n'
 
-REASONS: dict[str, tuple[str, ...]] = {}
+REASONS: dict[str, tuple[str, ...]] = {
+    "the statistical aggregates are refused": ("aggregates.TestStatisticsAggregate.*",),
+    "ranges are refused": ("*.test_other_array_types", "*.test_jsonb_agg_key_index_transforms"),
+    "the test writes PostgreSQL's own SQL": (
+        "*.test_grouping_by_annotations_with_array_field_param",
+        "*.test_index_transform_expression",
+        "*.test_slice_transform_expression",
+        "*.test_ordering_isnt_cleared_for_array_subquery",
+        "*.test_unaccent_with_conforming_strings_off",
+    ),
+    "the test expects PostgreSQL's second index for LIKE": ("*.test_adding_arrayfield_with_index",),
+    "passes alone, but the test of LIKE leaves its migration applied": ("*.test_adding_field_with_default",),
+    "the test expects one order of equal rows": ("array.TestQuerying.test_order_by_index",),
+}
 """For each reason, the patterns of the tests that cannot pass."""
 
 
@@ -51,7 +64,8 @@ def run(django: str, labels: list[str]) -> Report:
     environment.install_package()
     with tempfile.TemporaryDirectory(prefix="postgres-tests-") as name:
         copy = Path(name)
-        shutil.copy(source / "runtests.py", copy)
+        for file in ("runtests.py", "urls.py"):
+            shutil.copy(source / file, copy)
         for folder in ("postgres_tests", "forms_tests"):
             shutil.copytree(source / folder, copy / folder)
         _without_guards(copy / "postgres_tests")

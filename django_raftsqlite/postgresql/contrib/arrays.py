@@ -85,6 +85,9 @@ def _index(node: Any, compiler: Any) -> Sql:
 
 @translates(array.SliceTransform)
 def _slice(node: Any, compiler: Any) -> Sql:
+    if isinstance(node.lhs, Col) and node.end is not None and 0 < node.start <= node.end < min(node.start + 8, 2**31):
+        elements = ", ".join(f"{{0}} -> {place:d}" for place in range(node.start - 1, node.end))
+        return fill(f"(substr({{0}}, 1, 1) || concat_ws(',', {elements}) || ']')", compiler.compile(node.lhs))
     return fill("pg1_array_slice({0}, {1}, {2})", compiler.compile(node.lhs), bound(node.start), bound(node.end))
 
 

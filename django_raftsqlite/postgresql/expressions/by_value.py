@@ -7,18 +7,18 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db.models import BinaryField, Count, OrderBy, TextField, Window, lookups
-from django.db.models.expressions import ExpressionList
+from django.db.models.expressions import ExpressionList, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Greatest, Least, NullIf
 from django.db.models.sql.compiler import PositionRef
 
-from ..containers import computed, field_of, is_array, is_container, is_json, stored_array
+from ..containers import computed, element_type, field_of, is_array, is_container, is_json, stored_array
 from ..functions import arrays
 from ..functions import json as jsonb
 from ..translations import Sql, translates
-from .containers import array_operand
+from .containers import array_operand, is_constructor
 from .json import bound, constant, document, is_cheap, joined, located
-from .sql import Rewritten, call, fill, ordinary
+from .sql import Rewritten, call, fill, ordinary, refusal
 
 _OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
 _MOST_SPELLINGS = 64
@@ -47,6 +47,8 @@ def sortable(node: Any) -> Any:
 
 def prefix(field: Any) -> str:
     """Return the name of a container's collation, with which the names of its SQL functions begin."""
+    if is_array(field) and element_type(field) in {"json", "inet"}:
+        raise refusal("the order of arrays of JSON values or IP addresses", "Use one element, as in field__0.")
     return "pg1_json" if is_json(field) else "pg1_array"
 
 
@@ -143,11 +145,14 @@ def _sort_key(value: Any, node: Any, compiler: Any) -> Sql:
 
 @translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual, first=True)
 def _inequality(node: Any, compiler: Any) -> Sql | None:
-    if not is_container(field_of(node.lhs)):
+    if not is_container(field := field_of(node.lhs)):
         return None
     sign = _OPERATORS[node.lookup_name]
     exact = fill(f"{{0}} {sign} {{1}}", _sort_key(node.lhs, node, compiler), _sort_key(node.rhs, node, compiler))
-    text = _text_of(node.rhs, node, compiler) if is_json(field_of(node.lhs)) and is_cheap(node.lhs) else None
+    text = _text_of(node.rhs, node, compiler) if is_cheap(node.lhs) else None
+    if text is not None and is_array(field) and not is_array(field.base_field):
+        template = f"CASE WHEN {{0}} ->> 0 != {{1}} ->> 0 THEN {{0}} ->> 0 {sign} {{1}} ->> 0 ELSE {{2}} END"
+        return fill(template, ordinary(node.lhs, compiler), bound(text), exact)
     if text is None or text[0] not in '"-0123456789':
         return exact
     # SQLite decides between two strings, and between two numbers unless it finds them equal.
@@ -175,8 +180,11 @@ def _order(node: Any, compiler: Any) -> Sql | None:
     node = node.copy()
     if compiler.query.combinator:  # a union can be sorted only by its columns
         node.expression = collated(source, field)
+    elif isinstance(source, PositionRef):  # a function cannot take a position
+        name, (selected,) = vars(source)["refs"], source.get_source_expressions()
+        node.expression = sortable(Ref(name, selected) if getattr(compiler, "qualify", None) else selected)
     else:
-        node.expression = sortable(source.get_source_expressions()[0] if isinstance(source, PositionRef) else source)
+        node.expression = sortable(source)
     return ordinary(node, compiler)
 
 
@@ -213,7 +221,11 @@ class GroupingByValue:
     query: Any
 
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:
-        return list(map(by_value, super().collapse_group_by(expressions, having)))  # type: ignore[misc]
+        # For a list in a lookup on an aggregate, Django groups by PostgreSQL's `ARRAY[...]`.
+        lists = [part for each in expressions if is_constructor(each) for part in each.source_expressions]
+        parts = [each for each in expressions if not is_constructor(each)]
+        parts += [column for each in lists for column in each.get_group_by_cols()]
+        return list(map(by_value, super().collapse_group_by(parts, having)))  # type: ignore[misc]
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         query, columns = self.query, [each for each, _, _ in select]

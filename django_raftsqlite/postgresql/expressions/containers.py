@@ -58,9 +58,9 @@ def is_constructor(node: Any) -> bool:
     return type(node) is Func and node.extra == {"function": "ARRAY", "template": "%(function)s[%(expressions)s]"}
 
 
-def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True) -> Sql:
-    """Compile an expression as an array of the given field's type."""
-    wanted, source = element_type(field, compiler.connection, limits=limits), field_of(node)
+def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, cuts: bool = True) -> Sql:
+    """Compile an expression as an array of the given field's type; see :func:`element_type`."""
+    wanted, source = element_type(field, compiler.connection, limits=limits, cuts=cuts), field_of(node)
     if isinstance(node, Value) and (source is None or is_array(source)):
         value = _prepared(node.value, element_field(field), compiler.connection)
         return bound(stored_array(value, field, limits=limits))
@@ -76,7 +76,7 @@ def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True) 
             return sql
         if given == "boolean":  # a cast writes `true`, and the text of an array `t`
             sql = fill("pg1_to_json({0}, 'boolean[]')", sql)
-        elif wanted.startswith("text") and not given.startswith("text"):
+        elif wanted.startswith(("text", "varchar")) and not given.startswith("text"):
             return fill(f"pg1_array_from_text({{0}}, '{wanted}')", container_text(node, compiler))
     return fill(f"pg1_array({{0}}, '{wanted}')", sql)
 
@@ -102,11 +102,11 @@ def as_scalar(node: Any, target: Any) -> Any:
     return Rewritten(node, lambda each, compiler: fill(template, document(each, compiler)), TextField())
 
 
-def as_container(node: Any, target: Any) -> Any:
+def as_container(node: Any, target: Any, *, cuts: bool = True) -> Any:
     """Return an expression whose value is converted to the type of a JSONField or an ArrayField."""
     if is_json(target):
         return Rewritten(node, document, target)
-    return Rewritten(node, lambda each, compiler: array_operand(each, target, compiler), target)
+    return Rewritten(node, lambda each, compiler: array_operand(each, target, compiler, cuts=cuts), target)
 
 
 @translates(Cast, first=True)

@@ -122,9 +122,12 @@ def _concatenation(node: Any, compiler: Any) -> Sql:
     return by_django(copy, compiler)
 
 
+BYTEWISE: Final = frozenset(("C", "POSIX", "C.utf8", "ucs_basic", "default"))
+
+
 @translates(functions.Collate)
 def _collation(node: Any, compiler: Any) -> Sql | None:
     """Map PostgreSQL's collations that sort by code point to SQLite's."""
-    if node.collation not in {"C", "POSIX", "ucs_basic", "default"}:
+    if node.collation not in BYTEWISE:
         return None
     return fill("{0} COLLATE BINARY", argument(node.source_expressions[0], compiler))

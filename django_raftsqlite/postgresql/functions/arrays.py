@@ -11,6 +11,7 @@ import json
 import math
 import operator
 import re
+import struct
 from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, partial, reduce
@@ -26,8 +27,10 @@ if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
 MAX_DIMENSIONS: Final = 6
+_HALF: Final = 2**63
 _SPACE: Final = " \t\n\r\v\f"
-_TOKEN: Final = re.compile(r'\s*+(?:([{},])|"((?:[^"\\]|\\.)*+)"|((?:\s*+(?:[^\s{},"\\]|\\.))++))', re.ASCII | re.S)
+_BARE: Final = r'(?:[^\s{},"\\]|\\.)'
+_TOKEN: Final = re.compile(rf'\s*(?:([{{}},])|"([^"\\]*(?:\\.[^"\\]*)*)"|({_BARE}(?:\s*{_BARE})*))', re.ASCII | re.S)
 _INTERVAL: Final = re.compile(r"(?:([-+]?\d+) days? ?)?(?:([-+]?)(\d+):(\d\d):(\d\d(?:\.\d+)?))?", re.ASCII)
 _NEEDS_QUOTES: Final = re.compile(r'[\s{},"\\]|\A(?:null)?\Z', re.ASCII | re.IGNORECASE)
 _DECODER: Final = json.JSONDecoder()
@@ -39,7 +42,7 @@ def _text(value: Any, length: str | None = None) -> str:
     text = str.__str__(value) if isinstance(value, str) else str(value)
     if "\0" in text:
         raise DataError("a text cannot contain NUL (0x00) characters")
-    return text[: int(length)] if length else text  # Django casts each array explicitly, and such a cast cuts
+    return text[: int(length)] if length else text
 
 
 def _integer(value: Any, bits: str = "64") -> int:
@@ -73,6 +76,7 @@ def _duration(value: Any) -> int:
 
 _READERS: Final[dict[str, Callable[..., Any]]] = {
     "text": _text,
+    "varchar": lambda value, length: casts.limited(_text(value), int(length)),
     "integer": _integer,
     "float": _float,
     "numeric": _numeric,
@@ -260,22 +264,28 @@ def sliced(text: str | None, start: int, end: int | None) -> str | None:
 
 
 def _element_order(value: Any) -> bytes:
+    """Return a tag and bytes that sort as an element does. A number is its floor, followed by any exact rest."""
+    if type(value) is int and -_HALF <= value < _HALF:
+        return ((value + 7 * _HALF) << 8).to_bytes(10)  # the tag is 3
+    if type(value) is str:
+        return b"\1%b\0" % value.encode()
     if value is None:
         return b"\5"
-    if isinstance(value, str):
-        return b"\1" + value.encode() + b"\0"
-    if isinstance(value, float) and math.isinf(value):
-        return b"\4" if value > 0 else b"\2"
-    return b"\3" + jsonb.number_order(str(value) if isinstance(value, int) else format(Decimal(repr(value)), "f"))
+    exact = struct.pack(">d", value) if value >= 0 else bytes(255 - each for each in struct.pack(">d", -value))
+    if not -_HALF <= value < _HALF:
+        return (b"\4" if value > 0 else b"\2") + exact
+    floor = _element_order(math.floor(value))
+    return floor if value.is_integer() else floor[:-1] + b"\1" + exact
 
 
 def order(text: str | None) -> bytes | None:
     """`pg1_array_order(array)`: return bytes that sort as arrays do: by their elements, and then by their shape."""
     if text is None:
         return None
-    shape = _shape(decode(text)) if text.startswith("[[") else ()
-    sizes = b"".join(size.to_bytes(4) for size in (len(shape), *shape)) if shape else b""
-    return b"".join(map(_element_order, flattened(text))) + b"\0" + sizes
+    if text[1:2] != "[":
+        return b"".join(map(_element_order, decode(text))) + b"\0"
+    shape = _shape(decode(text))
+    return b"".join([*map(_element_order, flattened(text)), b"\0", *(n.to_bytes(4) for n in (len(shape), *shape))])
 
 
 def join(text: str | None, delimiter: str | None) -> str | None:

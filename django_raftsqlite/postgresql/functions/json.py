@@ -11,7 +11,7 @@ import json
 import re
 from decimal import Decimal
 from functools import lru_cache
-from itertools import accumulate
+from itertools import accumulate, repeat
 from json.encoder import encode_basestring as quote
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 MAX_DEPTH: Final = 200
 """The deepest nesting of a value. Python's own limit differs between versions, and must never decide."""
 
-_STRING: Final = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_STRING: Final = r'"[^"\\]*(?:\\.[^"\\]*)*"'
 _STRING_OR_BRACKET: Final = re.compile(rf"{_STRING}?|[][{{}}]", re.DOTALL)
 _STRING_OR_ZERO: Final = re.compile(rf"({_STRING})|\.0(?![0-9])")
 _STRING_OR_SEPARATOR: Final = re.compile(rf"{_STRING}|([,:])")
@@ -144,19 +144,19 @@ _parse_constant = lru_cache(maxsize=4)(parse)
 
 
 def _contains(whole: Any, part: Any) -> bool:
+    """Return whether one value contains another. Generators would double the depth of the recursion."""
     if type(whole) is not type(part):
         return False
     if isinstance(part, dict):
-        return all(key in whole and _contains(whole[key], each) for key, each in part.items())
-    if isinstance(part, list):
-        scalars = {(type(each), each) for each in whole if not isinstance(each, list | dict)}
-        return all(
-            any(_contains(other, each) for other in whole)
-            if isinstance(each, list | dict)
-            else (type(each), each) in scalars
-            for each in part
-        )
-    return bool(whole == part)
+        return part.keys() <= whole.keys() and all(map(_contains, map(whole.get, part), part.values()))
+    if not isinstance(part, list):
+        return bool(whole == part)
+    scalars = {(type(each), each) for each in whole if not isinstance(each, list | dict)}
+    for each in part:
+        nested = isinstance(each, list | dict)
+        if not (any(map(_contains, whole, repeat(each))) if nested else (type(each), each) in scalars):
+            return False
+    return True
 
 
 def contains(whole: str | None, part: str | None) -> bool | None:
@@ -176,7 +176,7 @@ def has_keys(text: str | None, keys: str, needs_all: int) -> bool | None:
     return (all if needs_all else any)(key in present for key in _parse_constant(keys))
 
 
-def number_order(text: str) -> bytes:
+def _number_order(text: str) -> bytes:
     """Return bytes that sort as a number without an exponent does, and that no other such bytes begin with."""
     whole, _, places = text.lstrip("-").partition(".")
     found = len(whole).to_bytes(3) + (whole + places).rstrip("0").encode() + b"\0"
@@ -187,7 +187,7 @@ def _order(value: Any) -> bytes:
     if isinstance(value, str):
         return b"\2" + value.encode(errors="surrogatepass") + b"\0"
     if isinstance(value, Decimal):
-        return b"\3" + number_order(dump(value))
+        return b"\3" + _number_order(dump(value))
     if isinstance(value, list):
         return b"\6" + len(value).to_bytes(4) + b"".join(map(_order, value))
     if isinstance(value, dict):
@@ -199,8 +199,10 @@ def order(text: str | None) -> bytes | None:
     """`pg1_json_order(json)`: return bytes that sort as jsonb does, where an outermost `[]` comes first."""
     if text is None:
         return None
+    if text[0] in "0123456789" and "." not in text:  # the most frequent kinds need no parser
+        return b"\3\1%b%b\0" % (len(text).to_bytes(3), text.rstrip("0").encode())
     if text[0] in "-0123456789":
-        return b"\3" + number_order(text)
+        return b"\3" + _number_order(text)
     if text[0] == '"' and "\\" not in text:
         return b"\2" + text[1:-1].encode() + b"\0"
     return b"\0" if text == "[]" else _order(parse(text))

@@ -1,0 +1,142 @@
+"""System checks of what the models and migrations take from ``django.contrib.postgres``, which is never imported."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from typing import Any, Final
+
+from django.apps import apps
+from django.core import checks
+from django.db import Error, connections, router
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+from django.db.models import Field, Index
+
+from ..common.unhooked import UnhookedConnection
+from ..configuration import Configuration
+from ..sqlite.determinism.functions import register
+
+_PACKAGE: Final = "django.contrib.postgres."
+_REFUSED: Final = {
+    "RangeField": "Use one field for each end of the range.",
+    "HStoreField": "Use a JSONField.",
+    "ExclusionConstraint": "Check the rule in a transaction that has locked a row with select_for_update().",
+    "AddConstraintNotValid": "Use AddConstraint.",
+    "ValidateConstraint": "Remove the operation, because AddConstraint validates the rows.",
+}
+"""For each class that cannot work, what to do instead."""
+_COLLATION_HINT: Final = 'Register the collation on every node, with OPTIONS["functions"]; see docs/functions.md.'
+
+
+def _classes(part: Any) -> Iterator[tuple[str, str]]:
+    """Yield the name of a part's class with that of each base in the package, also for the fields inside a field."""
+    yield from (
+        (type(part).__name__, each.__name__) for each in type(part).__mro__ if each.__module__.startswith(_PACKAGE)
+    )
+    for name in ("base_field", "output_field"):
+        if isinstance(inner := vars(part).get(name), Field):
+            yield from _classes(inner)
+
+
+def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
+    """Yield each model of an alias with each of its fields, indexes and constraints."""
+    for model in apps.get_models():
+        meta = model._meta
+        if meta.can_migrate(connections[alias]) and router.allow_migrate_model(alias, model):
+            yield from ((model, part) for part in (*meta.local_fields, *meta.indexes, *meta.constraints))
+
+
+def _faults(part: Any, configuration: Configuration) -> Iterator[tuple[str, str]]:
+    """Yield what cannot work in a part of a model or a migration, and a hint."""
+    yield from ((f"{_PACKAGE[:-1]}'s {name}", _REFUSED[base]) for name, base in _classes(part) if base in _REFUSED)
+    if (collation := getattr(part, "db_collation", None)) and not _has_collation(collation, configuration):
+        yield f"the collation {collation!r}", _COLLATION_HINT
+
+
+def _has_collation(name: str, configuration: Configuration) -> bool:
+    from ..postgresql.expressions.text import BYTEWISE  # noqa: PLC0415 - other aliases need none of it
+
+    with closing(UnhookedConnection(":memory:")) as connection:
+        register(connection, configuration.node.registrars)
+        query = "SELECT 1 FROM pragma_collation_list WHERE name = ? COLLATE NOCASE"
+        return name in BYTEWISE or bool(connection.execute(query, [name]).fetchall())
+
+
+def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Refuse what cannot work with the setting, and warn of what needs the setting or gets no index."""
+    for alias, configuration in configurations.items():
+        parts = list(_parts(alias))
+        used = [(model, part) for model, part in parts if any(_classes(part))]
+        if configuration.compatibility != "postgresql":
+            if names := [f"{model._meta.label}.{part.name} ({type(part).__name__})" for model, part in used]:
+                yield checks.Warning(
+                    f"{alias}: these parts of django.contrib.postgres fail or differ here: {', '.join(names)}.",
+                    hint='OPTIONS["compatibility"] = "postgresql" supports arrays, search and the index classes; '
+                    "see docs/postgresql.md.",
+                    id="raftsqlite.W053",
+                )
+            continue
+        for model, part in parts:
+            for what, hint in _faults(part, configuration):
+                message = f"{model._meta.label}.{part.name} needs {what}, which {alias!r} does not support."
+                yield checks.Error(message, hint=hint, obj=model, id="raftsqlite.E033")
+        if names := [f"{model._meta.label}.{part.name}" for model, part in used if _is_empty_index(model, part)]:
+            yield checks.Warning(
+                f"{alias}: SQLite has nothing like these indexes, so their queries read the whole table: "
+                f"{', '.join(names)}.",
+                hint="The answers are the same. docs/postgresql.md says up to which size that is fast enough.",
+                id="raftsqlite.W054",
+            )
+
+
+def _is_empty_index(model: Any, part: Any) -> bool:
+    from ..postgresql.container_schema import can_build  # noqa: PLC0415 - other aliases need none of it
+
+    if not isinstance(part, Index):
+        return False
+    names = {name for name, _ in part.fields_orders}
+    fields = [field for field in model._meta.local_fields if {field.name, field.attname} & names]
+    return not can_build(part.suffix, fields, part.opclasses)
+
+
+def _migrated_parts(operations: Any) -> Iterator[Any]:
+    """Yield operations, with the constraints and the collated fields that they create."""
+    for operation in operations:
+        yield operation
+        yield from _migrated_parts(getattr(operation, "database_operations", ()))
+        yield from (getattr(operation, "options", None) or {}).get("constraints", ())
+        if hasattr(operation, "constraint"):
+            yield operation.constraint
+        # A column of ranges or hstore can be created, and a later migration may have removed it.
+        fields = [
+            each for _, each in getattr(operation, "fields", None) or () if type(operation).__name__ == "CreateModel"
+        ]
+        yield from (
+            each for each in (*fields, getattr(operation, "field", None)) if getattr(each, "db_collation", None)
+        )
+
+
+def of_migrations(connection: Any, configuration: Configuration, *, readable: bool) -> Iterator[checks.CheckMessage]:
+    """Refuse the unapplied migrations that would fail. ``readable`` says whether the database may be asked."""
+    if configuration.compatibility != "postgresql":
+        return
+    loader = MigrationLoader(None, ignore_no_migrations=True)
+    faults = [
+        (key, fault)
+        for key, migration in loader.disk_migrations.items()
+        for part in _migrated_parts(migration.operations)
+        for fault in _faults(part, configuration)
+        if router.allow_migrate(connection.alias, key[0])
+    ]
+    applied: Any = ()
+    if faults and readable:
+        with suppress(Error):
+            applied = MigrationRecorder(connection).applied_migrations()
+    for (app, name), (what, hint) in dict.fromkeys(faults):
+        if (app, name) not in applied:
+            yield checks.Error(
+                f"The migration {app}.{name} needs {what}, which {connection.alias!r} does not support.",
+                hint=f"Edit the migration. {hint}",
+                id="raftsqlite.E034",
+            )
