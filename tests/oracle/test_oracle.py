@@ -41,4 +41,4 @@ def test_the_comparison_rejects_serializable_transactions(tmp_path: Path) -> Non
         postgresql = Postgresql(stack)
         cluster = Cluster(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
         with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
-            compare(run_schedule(cluster, 17), postgresql, 17)
+            compare(run_schedule(cluster, 16), postgresql, 16)
