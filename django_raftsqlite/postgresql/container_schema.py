@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from django.db.models import Value
+
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .containers import is_array, is_container
 from .expressions.text import BYTEWISE
@@ -44,5 +46,6 @@ class ContainerSchema(PlainSchemaEditor):
     def _create_index_sql(self, model: Any, *, using: str = "", **options: Any) -> Any:
         if not can_build(using.removeprefix(" USING "), options.get("fields") or (), options.get("opclasses") or ()):
             # An index without entries costs nothing, and later migrations can rename or remove it.
-            options = {"name": options["name"], "sql": "CREATE INDEX %(name)s ON %(table)s ((0)) WHERE 0"}
+            sql = "CREATE INDEX %(name)s ON %(table)s ((0)) WHERE 0"
+            options = {"name": options["name"], "sql": sql, "expressions": Value(0)}  # a rebuild relabels these
         return super()._create_index_sql(model, **options)  # type: ignore[misc]

@@ -1,5 +1,6 @@
 """Models whose schema depends on the setting."""
 
+from django.contrib.postgres.indexes import GinIndex
 from django.db import models
 from django.db.models import CheckConstraint, F, Index, Q, UniqueConstraint
 from django.db.models.functions import Lower, Now, Upper
@@ -17,6 +18,7 @@ class Member(models.Model):
     data = models.JSONField(default=dict)
 
     class Meta:
+        indexes = [GinIndex(fields=["data"], name="gin")]
         constraints = [
             UniqueConstraint(Lower("name"), name="one_name"),
             UniqueConstraint(fields=["card"], include=["name"], name="one_card"),
