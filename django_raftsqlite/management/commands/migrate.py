@@ -17,6 +17,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, t
 
 from ...common.clock import monotonic
 from ...configuration import TEST
+from ...consistency import reads
 from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
 from ...gateway import gateway
 from ...gateway.connections import fenced, has_node
@@ -94,6 +95,8 @@ class Command(Overridden):
             stack.callback(setattr, self, "_connection", None)
             stack.callback(_migrating.reset, _migrating.set(_migrating.get() | {alias}))
             self._lock(stack, options.get("lock_wait", WAIT_SECONDS), verbose=verbose)
+            if self._no_leader is not None:
+                stack.enter_context(reads("local", using=alias))
             with self._transaction:
                 output = super().handle(*args, **options)
             if self._no_leader is None:

@@ -14,7 +14,7 @@ from django.db.migrations import RunPython
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
 
-from django_raftsqlite import exceptions
+from django_raftsqlite import exceptions, reads
 from django_raftsqlite.errors import LockLost
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management.commands import migrate
@@ -103,12 +103,14 @@ def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
     assert not is_applied()
 
 
-@pytest.mark.parametrize("failing", ["read_barrier", "request_lock"])
-def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypatch, failing: str) -> None:
+@pytest.mark.parametrize(
+    ("failing", "level"), [("read_barrier", "local"), ("request_lock", "local"), ("read_barrier", "leader")]
+)
+def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypatch, failing: str, level: str) -> None:
     def fail(*_arguments, **_keywords) -> None:
         raise exceptions.Unavailable("no quorum, says the test", "no quorum")
 
-    with monkeypatch.context() as alone:
+    with monkeypatch.context() as alone, reads(level):
         alone.setattr(ProcessNode, failing, fail)
         call_command("migrate", "ledger", verbosity=0)
         with pytest.raises(OperationalError, match=r"no quorum, says the test\. Run migrate again"):
