@@ -23,6 +23,7 @@ from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
 from ..common.clock import monotonic
+from ..consistency import reads
 from ..errors import LockLost, WriteAborted
 from ..gateway import begin_request, end_request, gateway, installed_release, is_outdated
 from ..gateway.connections import serializable
@@ -246,8 +247,9 @@ class Worker:
 
     def _claim(self, name: str, held: Held) -> DBTaskResult[Any, Any] | None:
         ready = self._ready()
-        if not ready.exists():  # an idle worker asks nothing of the leader
-            return None
+        with reads("local", using=self._using):  # an idle worker asks nothing of the leader, not even a read lease
+            if not ready.exists():
+                return None
         task = None
         for attempt in retry(using=self._using):
             with attempt, self._atomic(held):
@@ -259,7 +261,8 @@ class Worker:
     def _requeue_orphans(self, name: str, held: Held) -> None:
         """Requeue each running task whose worker was lost, or never learned that its claim had succeeded."""
         self._orphans_checked = monotonic()
-        running = [task for task in self._tasks.running() if task.worker_ids]
+        with reads("local", using=self._using):
+            running = [task for task in self._tasks.running() if task.worker_ids]
         if not running:
             return
         alive = {each["name"] for each in gateway(self._using).status()["locks"] if each["holder"]}

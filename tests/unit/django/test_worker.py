@@ -1,4 +1,4 @@
-"""A worker does not send a write again that the group has aborted."""
+"""A worker does not send an aborted write again, and asks nothing of the leader while it is idle."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ from contextlib import nullcontext
 from unittest.mock import MagicMock
 
 import pytest
+from shop.models import Product
 
+from django_raftsqlite import reads
 from django_raftsqlite.errors import WriteAborted
 from django_raftsqlite.jobs.worker import Worker
+from django_raftsqlite.node.process import ProcessNode
 
 
 def finish(*answers):
@@ -32,3 +35,14 @@ def test_a_task_whose_result_was_aborted_is_stored_as_failed():
 def test_a_failure_that_is_aborted_too_is_raised():
     with pytest.raises(WriteAborted):
         finish(WriteAborted("no room"), WriteAborted("no room"))
+
+
+@pytest.mark.usefixtures("database")
+def test_an_idle_worker_reads_its_own_file_at_any_read_level(monkeypatch):
+    worker = object.__new__(Worker)
+    worker._using, worker._ready = "default", Product.objects.all
+    worker._tasks = MagicMock(running=Product.objects.all)
+    monkeypatch.setattr(ProcessNode, "read_barrier", lambda *_, **__: pytest.fail("it asks the leader"))
+    with reads("leader"):
+        assert worker._claim("worker", held=None) is None
+        worker._requeue_orphans("worker", held=None)
