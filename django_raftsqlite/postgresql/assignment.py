@@ -25,7 +25,7 @@ from .translations import Sql
 
 def _length(field: Any, connection: Any) -> int | None:
     """Return the length of a `varchar` column. A field's class may declare a length, and yet use another type."""
-    length: int | None = field.max_length
+    length = None if field.max_length is None else int(field.max_length)
     return length if length is not None and field.db_type(connection) == f"varchar({length})" else None
 
 
@@ -45,7 +45,7 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:  # noqa: PLR0911
         return stored_array(value, column)
     try:
         if isinstance(value, str):
-            too_long = column.max_length is not None and len(value) > column.max_length
+            too_long = column.max_length is not None and len(value) > int(column.max_length)
             return (
                 cast_functions.limited(value, length)
                 if too_long and (length := _length(column, connection))

@@ -34,8 +34,9 @@ def _limits(field: Any) -> tuple[float, ...]:
     found, column = type_of_field(field), column_field(field)
     if found.kind == "numeric" and None not in (column.max_digits, column.decimal_places):
         return column.decimal_places, column.max_digits - column.decimal_places
+    # Old migrations may have a max_length such as "50".
     limited = found.kind == "text" and not isinstance(column, models.TextField) and column.max_length
-    return found.bits or limited or float("inf"), float("inf")
+    return found.bits or int(limited or 0) or float("inf"), float("inf")
 
 
 def _changes_values(old: Any, new: Any) -> bool:

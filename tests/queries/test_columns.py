@@ -57,6 +57,7 @@ MONEY = [Decimal("2.665"), Decimal("-0.125"), Decimal("2.5"), Decimal(10)]
     [
         (text(9), ["abc", "abcd"], text(3)),
         (text(9), ["äöü", "ab     "], text(3)),
+        (models.CharField(max_length="9"), ["abc", "abcd"], text(3)),
         (text(9, null=True), ["ab     ", None], text(3, default="x", db_column="other")),
         (decimal(6, 3), MONEY, decimal(6, 2)),
         (decimal(6, 3), MONEY, decimal(6, 2, db_column="other")),
