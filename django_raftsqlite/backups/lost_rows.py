@@ -40,15 +40,17 @@ class LostRows:
     - ``missing`` has the rows to insert. ``needed`` has those of them that come back only because others need them.
     - ``changed`` has the named rows that exist with other values.
     - ``left_out`` has the deleted rows that were not asked for, and the rows that stay deleted with them.
-    - ``cleared`` has the references of missing or changed rows that ``on_delete`` replaces, as their target is gone.
+    - ``cleared`` has the references of named or missing rows that ``on_delete`` replaces, as their target is gone.
     - ``relinked`` has the references of live rows that get their target back, and ``replaced`` those that do not.
     """
 
     def __init__(self, past: Past, named: Iterable[Row]) -> None:
         self._past = past
         asked = _closure(named, past.parts)
-        self.changed = [row for row in asked if row.live is not None and row.live != row.values]
-        deleted = _closure(asked, self._cascade)
+        self.changed = [row for row in asked if self._is_changed(row)]
+        # An intact row is named for what is missing below it, as when it came back only because others needed it.
+        intact = _closure([row for row in asked if row.live and row not in self.changed], self._below)
+        deleted = _closure([*asked, *(row for row in intact if row.live is None)], self._cascade)
         required, known = _closure(asked, self._required), 0
         while known < len(required):  # a protected row that comes back may be the parent that another row lacks
             known, parents = len(required), deleted | required
@@ -67,7 +69,7 @@ class LostRows:
         self.left_out = [row for row in absent | dropped if row not in back]
         self.cleared = [
             (row, key)
-            for row in (*self.missing, *self.changed)
+            for row in dict.fromkeys([*asked, *self.missing])
             for key, other in past.referred(row)
             if _rule(key) == "SET" and other.live is None and other not in back
         ]
@@ -75,16 +77,25 @@ class LostRows:
         self.replaced: list[tuple[Row, Any]] = []
         for row in self.missing:
             for key, other in past.dependent(row, lambda key: _rule(key) == "SET"):
-                if other.live is not None and other not in asked:
+                if other.live is not None and other not in self.changed:
                     (self.relinked if other.live[key.column] is None else self.replaced).append((other, key))
 
     def _gone(self, row: Row, *rules: str) -> Iterator[Row]:
         return (other for key, other in self._past.referred(row) if _rule(key) in rules and other.live is None)
 
+    def _is_changed(self, row: Row) -> bool:
+        """Return whether a row exists with other values, apart from the references that ``on_delete`` has set."""
+        reset = {key.column for key, other in self._past.referred(row) if _rule(key) == "SET" and other.live is None}
+        return any(value != row.values[column] for column, value in (row.live or {}).items() if column not in reset)
+
+    def _below(self, row: Row) -> list[Row]:
+        """Return the rows that the deletion of a row takes along, unless they have moved to another row since."""
+        found = self._past.dependent(row, lambda key: _rule(key) == "CASCADE")
+        own = [each for key, each in found if (each.live or each.values)[key.column] == each.values[key.column]]
+        return [*self._past.parts(row), *own, *self._past.generic(row)]
+
     def _cascade(self, row: Row) -> list[Row]:
-        """Return the missing rows that the deletion of a row takes along."""
-        found = [other for _, other in self._past.dependent(row, lambda key: _rule(key) == "CASCADE")]
-        return [each for each in (*self._past.parts(row), *found, *self._past.generic(row)) if each.live is None]
+        return [each for each in self._below(row) if each.live is None]
 
     def _required(self, row: Row) -> list[Row]:
         """Return the missing rows without which a row cannot exist, or is only a part of an object."""

@@ -16,7 +16,7 @@ from django.db import connections
 from ..consistency import used_databases
 from ..exceptions import Error
 from ..gateway import Gateway
-from ..gateway.connections import snapshot
+from ..gateway.connections import has_node, snapshot
 
 _METHODS = {
     ("contenttypes", "ContentTypeManager"): ("get_by_natural_key", "get_for_id", "get_for_model", "get_for_models"),
@@ -38,7 +38,8 @@ def watch_model_caches() -> None:
 def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def checked(manager: Any, *args: Any, **kwargs: Any) -> Any:
-        key, lineage = (id(getattr(manager, "_cache", None)), manager.db), _lineage(manager.db)
+        alias = manager.db
+        key, lineage = (id(getattr(manager, "_cache", None)), alias), _lineage(alias)
         if lineage is not None and _lineages.get(key) != lineage:
             manager.clear_cache()
             _lineages[key] = lineage
@@ -55,7 +56,10 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
 def _lineage(alias: str) -> bytes | None:
     """Return the lineage that a query would read, or None if this process reads no node under that alias."""
     with suppress(Error):
-        ours = alias in used_databases and connections[alias].vendor == "sqlite"  # a thread may replace a connection
-        if ours and (node := Gateway.find(used_databases[alias])) is not None:
-            return seen[0][0] if (seen := snapshot(connections[alias])) else node.position().lineage
+        if alias in used_databases and has_node(connection := connections[alias]):  # a thread may have replaced it
+            if seen := snapshot(connection):
+                return seen[0][0]
+            driver = connection.connection  # which finds the node much faster than its path does
+            node = Gateway.find(used_databases[alias]) if driver is None or driver.unusable else Gateway(driver.node)
+            return None if node is None else node.position().lineage
     return None

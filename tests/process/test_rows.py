@@ -51,6 +51,18 @@ def test_a_protected_object_comes_back_whole_but_the_other_end_of_a_link_does_no
     site("Shelf.objects.all().delete()")
 
 
+def test_a_row_that_came_back_only_as_a_parent_does_not_hide_the_rows_below_it(site):
+    site(
+        "owner = Person.objects.create(pk=10)", "club = Team.objects.create(captain=owner)", "club.notes.create().pk"
+    )
+    site("Person.objects.bulk_create([Person(pk=11, team=club), Person(pk=12, team=club)])", "None")
+    expected, then = site("content(), now()")
+    site("owner.delete()")
+    for key in (11, 10):
+        site.raft(f"rows tangled.Person {key} --to {then}")
+    assert site("content()") == expected
+
+
 @pytest.mark.parametrize("number", range(ROUNDS))
 def test_the_result_equals_a_database_in_which_only_the_later_deletions_happened(site, number):
     then = site(f"random = Random({choose_seed()})", "fill(random)", "now()")

@@ -82,7 +82,7 @@ def run(context: Context) -> None:
             cluster.inform("Nothing was changed, because of --dry-run.")
         else:
             _write(cluster, lost, time, added)
-    except DatabaseError as error:
+    except (DatabaseError, OverflowError) as error:
         raise CommandError(f"the rows were not brought back: {error}") from error
 
 
@@ -140,7 +140,7 @@ def _show(cluster: Context, lost: LostRows) -> None:
             "Rows to leave deleted, since they were not asked for or belong to such a row",
             _listed(lost.left_out),
         ),
-        (warn, "References to clear, because their rows stay deleted", _listed((), lost.cleared)),
+        (warn, "References that cannot come back, because their rows stay deleted", _listed((), lost.cleared)),
         (warn, "References to leave, because they point elsewhere now", _listed((), lost.replaced)),
     ):
         if lines:

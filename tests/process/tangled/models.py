@@ -123,7 +123,7 @@ def delete_twice(random):
             transaction.set_rollback(True)
         with transaction.atomic():
             if possible and wanted and delete(first) and all(map(exists, later)) and delete(later):
-                return [f"{each._meta.label} {each.pk}" for each in reversed(wanted)], expected
+                return [f"{each._meta.label} {each.pk}" for each in random.sample(wanted, len(wanted))], expected
             transaction.set_rollback(True)
 
 
