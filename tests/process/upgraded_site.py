@@ -68,7 +68,7 @@ from contextlib import nullcontext
 from django.conf import settings
 from django.db import transaction
 from django.db.models import Func, Value
-from django.db.models.functions import Reverse
+from django.db.models.functions import Lower, Reverse
 from django.http import JsonResponse
 from django.urls import path
 from django_raftsqlite import node_status
@@ -79,7 +79,9 @@ def order(request, machine, number):
     # REVERSE() is one of the functions that Django registers.
     label = Func(Reverse(Value(name)), function="shout" if "functions" in settings.OPTIONS else "upper")
     with transaction.atomic() if number % 2 else nullcontext():
-        Order.objects.create(name=name, label=label)
+        made = Order.objects.create(name=name, label=label)
+    # With "compatibility": "postgresql", this calls a function that the previous release lacks.
+    Order.objects.filter(id=made.id).update(name=Lower("name"))
     return JsonResponse(name, safe=False)
 
 def orders(request):

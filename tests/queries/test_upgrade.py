@@ -1,0 +1,77 @@
+"""A write calls the functions for PostgreSQL's answers only when every member has them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.db import NotSupportedError, models
+from django.db.models import F
+from django.db.utils import ConnectionHandler
+
+from django_raftsqlite.common.protocols import POSTGRESQL_FUNCTIONS_SINCE
+from django_raftsqlite.node import api
+from django_raftsqlite.node.registry import close_nodes
+from django_raftsqlite.postgresql import compiler
+from tests.support.nodes import eventually
+
+from .databases import as_default
+from .test_constraints import model_of
+
+Account = model_of({"balance": models.DecimalField(max_digits=10, decimal_places=2), "name": models.TextField()})
+
+
+@contextmanager
+def node_that_speaks(version: int, folder: Path) -> Iterator[Any]:
+    options = {"compatibility": "postgresql", "timeout": 1 if version < 5 else 30}
+    settings = {"ENGINE": "django_raftsqlite", "NAME": folder / "db.sqlite3", "OPTIONS": options}
+    with pytest.MonkeyPatch.context() as patch, closing(ConnectionHandler({"default": settings})["default"]) as made:
+        patch.setattr(api, "NEWEST", version)
+        try:
+            with as_default(made):
+                yield made
+        finally:
+            made.close()
+            close_nodes()
+
+
+def value_of(connection: Any, sql: str) -> Any:
+    with connection.cursor() as cursor:
+        return cursor.execute(sql).fetchall()
+
+
+def test_until_the_upgrade_ends_such_a_write_runs_as_before_with_a_warning(tmp_path: Path, caplog: Any) -> None:
+    compiler._warn_of_upgrade.cache_clear()
+    with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE - 1, tmp_path) as connection:
+        with connection.schema_editor() as editor:
+            editor.create_model(Account)
+        eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(5,)], "protocol 5")
+        Account.objects.create(balance=10, name="a")
+        Account.objects.create(balance=10, name="A")
+        assert Account.objects.filter(name__startswith="A").delete()[0] == 1  # this needs no function
+        assert Account.objects.get(balance=F("balance") / 4 + Decimal("7.5"))  # nor may a read wait
+        assert "until all members are upgraded" not in caplog.text
+        Account.objects.update(balance=F("balance") / 4)
+        assert Account.objects.get().balance == 2
+        assert "until all members are upgraded" in caplog.text
+        with pytest.raises(NotSupportedError, match=r"calls pg1_lower\(\).*protocol version 6"):
+            value_of(connection, f"CREATE INDEX folded ON {Account._meta.db_table} (PG1_LOWER(name))")
+    with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE, tmp_path) as connection:
+        eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(6,)], "protocol 6")
+        Account.objects.update(balance=F("balance") / 4)
+        assert Account.objects.get().balance == Decimal("0.50")
+
+
+def test_a_new_clusters_first_write_waits_for_the_protocol(tmp_path: Path) -> None:
+    with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE, tmp_path) as connection:
+        value_of(connection, "CREATE TABLE t AS SELECT pg1_lower('É') AS a")
+        assert value_of(connection, "SELECT a FROM t") == [("é",)]
+
+
+def test_a_cluster_that_never_ran_the_previous_release_refuses_such_a_write(tmp_path: Path) -> None:
+    with node_that_speaks(1, tmp_path) as connection, pytest.raises(NotSupportedError, match="Start all members"):
+        value_of(connection, "CREATE TABLE t AS SELECT pg1_lower('É') AS a")
