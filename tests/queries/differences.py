@@ -32,6 +32,9 @@ class Difference:
         found = []
         for part in {each.code: each for each in self.tree.walk() if each.is_expression}.values():
             code = f"ExpressionWrapper({part.code}, BooleanField())" if part.symbol == "cond" else part.code
+            if "parent__" in code:  # PostgreSQL may compute it for the rows that are nobody's parent, too
+                own = code.replace("parent__", "")
+                found.append((part, *self.answers(f"Item.objects.values_list({own}, flat=True)")))
             found.append((part, *self.answers(f"Item.objects.order_by('id').values_list({code}, flat=True)")))
         return found
 
@@ -86,7 +89,8 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
     """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""
     error = difference.expected.error
     without_digits = isinstance(error, DataError) and 'for type integer: "none"' in str(error)  # numeric(None, None)
-    return without_digits or isinstance(error, ProgrammingError | NotSupportedError)
+    in_django = isinstance(error, TypeError) and "'tuple' object" in str(error)  # iexact with a JSON key, in 5.2
+    return without_digits or in_django or isinstance(error, ProgrammingError | NotSupportedError)
 
 
 @listed("Values that SQLite cannot hold")
@@ -116,7 +120,16 @@ def _last_digits(difference: Difference) -> bool:
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
         return type(left) is type(right) is float and math.isclose(left, right, rel_tol=1e-13)
 
-    return difference.differs_only(close)
+    overflows = "out of range: overflow" in str(difference.expected.error) and difference.seen.error is None
+    sums_floats = any(each.symbol.startswith(("float.aggregate", "window")) for each in difference.tree.walk())
+    return difference.differs_only(close) or (overflows and sums_floats)
+
+
+@listed("`Now()` counts milliseconds, and an automatic id has 64 bits")
+def _wide_ids(difference: Difference) -> bool:
+    """Django drops a comparison with a number beyond a field's range, and with it the test for NULL."""
+    beyond = re.search(r"(id|parent)__[gl]te?=(3000000000|-?2\*\*[0-9]+)", difference.tree.code)
+    return bool(beyond) and difference.expected.error is None and difference.seen.error is None
 
 
 @listed("Errors in values that the answer does not need")

@@ -23,11 +23,11 @@ AGGREGATES = {
     "pg1_decimal_min": "-0.750",
     "pg1_decimal_var_pop": "21.4305555555555556",
     "pg1_decimal_var_samp": "32.1458333333333333",
-    "pg1_decimal_stddev_pop": "4.6293147997231866",
-    "pg1_decimal_stddev_samp": "5.6697295643913509",
+    "pg1_decimal_stddev_pop": "4.6293148041103832",
+    "pg1_decimal_stddev_samp": "5.6697295643913505",
     "pg1_var_pop": 21.430555555555557,
     "pg1_var_samp": 32.145833333333336,
-    "pg1_stddev_pop": 4.629314799723186,
+    "pg1_stddev_pop": 4.6293148041103835,
     "pg1_stddev_samp": 5.669729564391351,
 }
 
