@@ -90,7 +90,7 @@ def test_stemming_is_noticed_in_the_middle_of_a_long_statement():
 
 @pytest.mark.slow
 def test_the_update_of_a_whole_table_ends_as_a_long_migration_does(tmp_path, monkeypatch):
-    """The trial and each node compute for longer than any timeout. The author stops waiting, and yet nothing is aborted."""
+    """The trial and each node outlast every timeout. The author stops waiting, and yet nothing is aborted."""
     released, lexemes, author = threading.Event(), configurations.Configuration.lexemes, threading.current_thread()
 
     def slowly(self, text):

@@ -86,6 +86,8 @@ def _print(entries: dict[str, str]) -> str:
 
 def _entries(text: str) -> dict[str, str]:
     """Return the text of each lexeme's positions in a printed vector."""
+    if not text.startswith("'"):
+        text = normalize(text)
     if "''" in text or "\\" in text:
         return {unquote(lexeme): places for lexeme, places in _ENTRY.findall(text)}
     return dict(_PLAIN_ENTRY.findall(text))
