@@ -14,7 +14,7 @@ from typing import Any
 from django.db import DataError, models
 
 from .. import exceptions
-from .containers import is_array, is_container, stored_array
+from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, search, types
 from .expressions.sql import Rewritten, fill, ordinary
 from .functions import casts as cast_functions
@@ -41,8 +41,8 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:  # noqa: PLR0911
     if value is None or hasattr(value, "as_sql"):
         return None if value is None else assigned_expression(field, value)
     column = types.column_field(field)
-    if isinstance(value, list | tuple | str) and is_array(column):
-        return stored_array(value, column)
+    if isinstance(value, list | tuple | str) and is_container(column):
+        return stored(value, column)
     try:
         if isinstance(value, str):
             too_long = column.max_length is not None and len(value) > int(column.max_length)

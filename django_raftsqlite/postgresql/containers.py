@@ -11,10 +11,20 @@ from typing import Any
 
 import django.db
 from django.conf import settings
-from django.db.models import Field, Value
+from django.db.models import Field, JSONField, Value
+from django.db.models.functions import Coalesce
 
 from .. import exceptions
-from .expressions.types import column_field, declared_field, type_of_field
+from .expressions.types import (
+    MOMENTS,
+    NUMBERS,
+    WRAPPED,
+    column_field,
+    declared_field,
+    rule_for,
+    type_of,
+    type_of_field,
+)
 from .functions import arrays
 from .functions import json as jsonb
 
@@ -51,7 +61,8 @@ def is_container(field: Any) -> bool:
 
 def element_field(field: Any) -> Any:
     """Return the field of an array's innermost elements, or the field itself if it is no array."""
-    return element_field(column_field(field).base_field) if is_array(field) else field
+    field = column_field(field) if isinstance(field, Field) else field
+    return element_field(field.base_field) if is_array(field) else field
 
 
 def element_type(field: Any, connection: Any = None, *, limits: bool = True, cuts: bool = True) -> str:
@@ -80,11 +91,29 @@ def stored_array(prepared: Any, field: Any, *, limits: bool = True) -> str | Non
     return text
 
 
+def stored(prepared: Any, field: Any) -> Any:
+    """Return what to store for a result of a container's ``get_db_prep_value()``."""
+    if is_array(field):
+        return stored_array(prepared, field)
+    return prepared if type(field) is JSONField else computed(jsonb.canonical, prepared)  # a subclass may dump itself
+
+
 def canonical_sql(field: Any, column: str) -> str | None:
     """Return the SQL that rewrites any earlier form of a column's values, or None if the field is no container."""
     if is_array(field):
         return f"pg1_array({column}, '{element_type(field, cuts=False)}')"
     return f"pg1_json({column})" if is_json(field) else None
+
+
+def _collected(node: Any) -> Any:
+    """Return the expression whose values ArrayAgg or ArraySubquery collects, or None for any other array."""
+    if getattr(node, "function", None) == "ARRAY_AGG":
+        return node.source_expressions[0]
+    if str(getattr(node, "template", "")).startswith("ARRAY(") and hasattr(node, "query"):
+        return node.query
+    if isinstance(node, Coalesce):
+        return _collected(node.source_expressions[0])
+    return _collected(unwrap(node)) if node is not None and (unwrap := rule_for(WRAPPED, node)) else None
 
 
 class ContainerOperations:
@@ -101,10 +130,15 @@ class ContainerOperations:
             return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
         base, name = element_field(field), element_type(field, connection, limits=False)
         element = Value(None, base)
-        steps = super().get_db_converters(element)  # type: ignore[misc]
+        source = _collected(expression)
+        found = type_of_field(base) if source is None else type_of(source)
+        if found.kind in {*NUMBERS, *MOMENTS}:
+            steps = self.converters_of(found)  # type: ignore[attr-defined]
+        else:
+            steps = super().get_db_converters(element)  # type: ignore[misc]
         # ArrayField itself calls from_db_value().
         steps += [each for each in base.get_db_converters(connection) if each != getattr(base, "from_db_value", None)]
-        first: Any = {"float": float, "binary": bytes.fromhex}.get(name)
+        first: Any = {"float": float, "binary": bytes.fromhex}.get(found.kind)
 
         def convert_element(value: Any) -> Any:
             value = first(value) if first else value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -9,9 +10,9 @@ from typing import Any
 
 import pytest
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import DataError, IntegrityError, connection, models
+from django.db import DataError, IntegrityError, NotSupportedError, connection, models
 from django.db.models import Count, F, Func, Q, Value, Window
-from django.db.models.expressions import RawSQL
+from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, Rank
 
@@ -37,6 +38,15 @@ class Variant(Model):
     class Meta:
         app_label = "queries"
         constraints = (models.CheckConstraint(condition=Q(options__has_key="size"), name="sized"),)
+
+
+class OwnField(models.JSONField):
+    def get_db_prep_value(self, value: Any, *_: Any, **__: Any) -> str:
+        return json.dumps(value)
+
+
+class Legacy(Model):
+    data = OwnField()
 
 
 def papers(*values: Any) -> Any:
@@ -184,3 +194,18 @@ def test_too_deep_a_value_is_refused(databases: Databases) -> None:
     assert databases.same(lambda: papers(nested(200)).filter(data__contains=nested(200)).count(), Paper).value == 1
     with pytest.raises(DataError, match="deeper than 200"):
         databases.here.ops.adapt_json_value(nested(201), None)
+
+
+def test_a_subclass_that_writes_its_own_text_compares_by_value(databases: Databases) -> None:
+    def found() -> Any:
+        Legacy.objects.create(data={"bb": "é", "a": 1})
+        Legacy.objects.create(data=Value({"a": 1, "bb": "é"}, OwnField()))
+        return Legacy.objects.filter(data={"a": 1, "bb": "é"}).values_list("data")
+
+    assert len(databases.same(found, Legacy).value) == 2
+
+
+def test_an_operator_of_postgresql_is_refused(databases: Databases) -> None:
+    merged = CombinedExpression(F("data"), "||", F("data"), models.JSONField())
+    with as_default(databases.here), pytest.raises(NotSupportedError, match=r"operator \|\| on JSON"):
+        list(Paper.objects.values_list(merged))

@@ -6,7 +6,7 @@ from copy import copy
 from typing import Any
 
 from django.db.models import Func, TextField, Value, lookups
-from django.db.models.expressions import Col
+from django.db.models.expressions import Col, CombinedExpression
 from django.db.models.fields import json as keys
 from django.db.models.functions import Cast, ConcatPair
 
@@ -116,6 +116,14 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
         return ordinary(as_container(source, target), compiler)
     scalar = as_scalar(source, target)
     return None if scalar is source else ordinary(Cast(scalar, target), compiler)
+
+
+@translates(CombinedExpression, first=True)
+def _operator(node: Any, _compiler: Any) -> None:
+    if is_container(field_of(node.lhs)) or is_container(field_of(node.rhs)):
+        raise refusal(
+            f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python."
+        )
 
 
 @translates(ConcatPair, first=True)

@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from itertools import product
 from typing import Any
 
-from django.db.models import Case, ExpressionWrapper, Func, Value, lookups
+from django.db.models import Case, ExpressionWrapper, Func, JSONField, Value, lookups
 from django.db.models.expressions import Col, DatabaseDefault, RawSQL, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Coalesce, JSONArray, JSONObject, NullIf
 
-from ..containers import computed, element_type, field_of, is_array, is_json
+from ..containers import computed, element_type, field_of, is_array, is_json, stored
 from ..functions import json as jsonb
 from ..translations import Sql, translates
 from .casts import as_text
@@ -55,8 +55,8 @@ def _is_canonical(node: Any) -> bool:
         return all(map(_is_canonical, [node.default, *(each.result for each in node.cases)]))
     if isinstance(node, Coalesce | NullIf | ExpressionWrapper | DatabaseDefault):
         return all(map(_is_canonical, node.get_source_expressions()))
-    if isinstance(node, Value) and node.value is None:
-        return True
+    if isinstance(node, Value):
+        return node.value is None or type(field_of(node)) is JSONField
     is_djangos = type(node) not in {Func, RawSQL} and type(node).__module__.startswith("django.")
     return is_djangos and is_json(field_of(node))
 
@@ -65,7 +65,7 @@ def document(node: Any, compiler: Any) -> Sql:
     """Compile an expression whose value is JSON, or is a text that PostgreSQL would read as JSON."""
     if _is_canonical(node):
         return ordinary(node, compiler)
-    if isinstance(node, Value):
+    if isinstance(node, Value) and not is_json(field_of(node)):
         text = (
             node.value if isinstance(node.value, str) else compiler.connection.ops.adapt_json_value(node.value, None)
         )
@@ -75,7 +75,8 @@ def document(node: Any, compiler: Any) -> Sql:
 
 def constant(value: Any, lookup: Any, compiler: Any) -> str:
     """Return the canonical text of a Python value on the right side of a lookup."""
-    return str(field_of(lookup.lhs).get_db_prep_value(value, compiler.connection, prepared=True) or "null")
+    field = field_of(lookup.lhs)
+    return str(stored(field.get_db_prep_value(value, compiler.connection, prepared=True), field) or "null")
 
 
 def _key(name: str) -> str:

@@ -127,6 +127,7 @@ family.add(
 family.add(
     "collect.aggregate",
     "ArrayAgg('<int.name>', order_by='id', filter=<cond>, default=[])",
+    *each("ArrayAgg({}, order_by='id')", "F('price')*F('rate') TruncDay('start') Exists(Item.objects.none())"),
     *each("{}('data', order_by='id')", "ArrayAgg JSONBAgg"),
     *each("{}(<bool>)", "BoolAnd BoolOr"),
     *each("aggregates.Bit{}('<int.name>')", "And Or Xor"),
