@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
+from decimal import Decimal
 from functools import cached_property
 from typing import Any
 
@@ -97,6 +98,14 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
 def _beyond_sqlite(difference: Difference) -> bool:
     error = difference.seen.error
     return isinstance(error, DataError) and ", because SQLite " in str(error)
+
+
+@listed("Of equal decimals with different places")
+def _equal_decimals(difference: Difference) -> bool:
+    merges = re.search(r"union\(|intersection\(|difference\(|distinct|values\(k=|M(ax|in)\(", difference.tree.code)
+    return bool(merges) and difference.differs_only(
+        lambda left, right: type(left) is type(right) is Decimal and left == right
+    )
 
 
 @listed("Slips in Django's SQL for PostgreSQL")

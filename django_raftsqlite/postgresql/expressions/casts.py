@@ -156,6 +156,11 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
     return fill("CAST({0} AS TEXT)" if length is None else f"substr({{0}}, 1, {length:d})", sql)
 
 
+def without_midnight(node: Any, compiler: Any) -> Sql:
+    """Spell a datetime so that it compares with dates. The column of dates stays as it is, and keeps its index."""
+    return fill("replace({0}, ' 00:00:00', '')", ordinary(node, compiler))
+
+
 def as_address(node: Any, compiler: Any) -> Sql:
     """Return a text that compares as an IP address does."""
     return fill("{0} COLLATE pg1_inet", ordinary(node, compiler))
@@ -165,6 +170,9 @@ def as_address(node: Any, compiler: Any) -> Sql:
 def _choice(node: Any, compiler: Any) -> Sql:
     """Convert all branches to their common type."""
     target = types.common_type(map(type_of, types.branches(node)))
+    if isinstance(node, functions.NullIf) and type_of(node).kind == "date" != target.kind:
+        first, second = node.source_expressions
+        return call("NULLIF", argument(first, compiler), argument(second, compiler, without_midnight))
     copy = types.with_branches(node, partial(coerced, target=target))
     if target.kind == "inet" and isinstance(node, models.Max | models.Min):
         copy = types.with_branches(copy, lambda each: Rewritten(each, as_address))

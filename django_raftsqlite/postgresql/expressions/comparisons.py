@@ -12,8 +12,8 @@ from django.db.models.sql.constants import LOUTER
 
 from ..translations import Sql, translates
 from . import types
-from .casts import as_address, coerced
-from .sql import Rewritten, by_django, fill, ordinary
+from .casts import as_address, coerced, without_midnight
+from .sql import Rewritten, by_django, fill
 from .types import MOMENTS, Type, type_of
 
 _ORDERING: Final = (
@@ -22,16 +22,11 @@ _ORDERING: Final = (
 )
 
 
-def _without_midnight(node: Any, compiler: Any) -> Sql:
-    """Spell a datetime so that it compares with dates. The column of dates stays as it is, and keeps its index."""
-    return fill("replace({0}, ' 00:00:00', '')", ordinary(node, compiler))
-
-
 def _operand(node: Any, lhs: Type) -> Any:
     """Return the right side of a comparison in the form of the left side."""
     kind = type_of(node).kind
     if lhs.kind == "date" and kind in MOMENTS[1:]:
-        return Rewritten(node, _without_midnight)
+        return Rewritten(node, without_midnight)
     return coerced(node, lhs)
 
 
@@ -73,7 +68,7 @@ def _in_subquery(copy: Any, compiler: Any, lhs: Type) -> Sql | None:
     rhs = type_of(copy.rhs)
     if lhs.kind not in MOMENTS or rhs.kind not in MOMENTS or (lhs.kind == "date") == (rhs.kind == "date"):
         return None
-    copy.lhs = coerced(copy.lhs, rhs) if lhs.kind == "date" else Rewritten(copy.lhs, _without_midnight)
+    copy.lhs = coerced(copy.lhs, rhs) if lhs.kind == "date" else Rewritten(copy.lhs, without_midnight)
     _note_set(copy, compiler)
     return by_django(copy, compiler)
 

@@ -252,6 +252,13 @@ def _numeric_or_float(node: Any) -> Type | None:
     return FLOAT if found.kind in NUMBERS else None
 
 
+def _null_if(node: Any) -> Type | None:
+    """The first argument keeps its type if an operator compares that type with the second argument's."""
+    first, second = map(type_of, node.source_expressions)
+    keeps = first.kind in MOMENTS or first.kind == second.kind == "integer"
+    return first if keeps else _of_branches(node.source_expressions)
+
+
 def _round(node: Any) -> Type:
     places = number_of(node.source_expressions[1])
     return Type("numeric", None if places is None else max(int(places), 0))
@@ -291,6 +298,7 @@ _RULES: Final[dict[type, Callable[[Any], Type | None]]] = {
     Query: lambda node: _of_branches(selected(node)),
     **dict.fromkeys(WRAPPED, _wrapped),
     **dict.fromkeys(CHOOSING, lambda node: _of_branches(branches(node))),
+    functions.NullIf: _null_if,
     CombinedExpression: _combined,
     TemporalSubtraction: _always(DURATION),
     functions.Abs: lambda node: _of_branches(node.source_expressions),
