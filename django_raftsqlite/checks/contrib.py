@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.apps import apps
 from django.core import checks
 from django.db import Error, connections, router
+from django.db.migrations import CreateModel
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
@@ -109,12 +110,10 @@ def _migrated_parts(operations: Any) -> Iterator[Any]:
         if hasattr(operation, "constraint"):
             yield operation.constraint
         # A column of ranges or hstore can be created, and a later migration may have removed it.
-        fields = [
-            each for _, each in getattr(operation, "fields", None) or () if type(operation).__name__ == "CreateModel"
-        ]
-        yield from (
-            each for each in (*fields, getattr(operation, "field", None)) if getattr(each, "db_collation", None)
-        )
+        fields = dict(operation.fields).values() if isinstance(operation, CreateModel) else ()
+        for field in (*fields, getattr(operation, "field", None)):
+            if getattr(field, "db_collation", None):
+                yield field
 
 
 def of_migrations(connection: Any, configuration: Configuration, *, readable: bool) -> Iterator[checks.CheckMessage]:

@@ -14,7 +14,7 @@ from django.contrib.postgres import aggregates, indexes, operations
 from django.contrib.postgres.expressions import ArraySubquery
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID, TransactionNow
-from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models
+from django.db import DataError, IntegrityError, NotSupportedError, connection, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 from django.db.models import Count, F, OuterRef, Q, Value
 from django.db.models.functions import Cast, Coalesce, Greatest, Upper
@@ -244,3 +244,31 @@ def test_an_index_on_an_ordinary_column_is_built(databases: Databases, kind: Any
     index = migrations.AddIndex("Row", kind(fields=["name"], name="one"))
     with as_default(databases.here):
         assert "INDEX one" in migrated(index, values, lambda rows: rows.filter(name="a").explain())[1]
+
+
+class Author(Model):
+    id = models.UUIDField(primary_key=True)
+
+
+class Book(Model):
+    author = models.ForeignKey(Author, models.CASCADE)
+
+
+def test_collected_foreign_keys_have_their_targets_type(databases: Databases) -> None:
+    def collected() -> Any:
+        Book.objects.create(author=Author.objects.create(id=UUID(int=7)))
+        rows = Book.objects.annotate(a=ArraySubquery(Book.objects.values("author")), b=aggregates.ArrayAgg("author"))
+        return rows.filter(a__contains=[UUID(int=7)], b=[UUID(int=7)]).values_list("a", "b", F("a__0")).get()
+
+    assert databases.same(collected, Author, Book).value == [[UUID(int=7)], [UUID(int=7)], UUID(int=7)]
+
+
+def test_a_row_that_an_array_selects_can_be_locked_and_changed(databases: Databases) -> None:
+    def change() -> Any:
+        rows = posts(["a"], ["b"])
+        with transaction.atomic():
+            (locked,) = rows.select_for_update().filter(tags__overlap=rows.filter(id=1).values("tags"))
+            rows.filter(id=locked.id).update(sizes=ArraySubquery(rows.order_by("-id").values("id")))
+        return rows.values_list("sizes")
+
+    assert databases.same(change, Post).value == [[[2, 1]], [[1, 2]]]

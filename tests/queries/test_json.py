@@ -93,6 +93,10 @@ CASES: dict[str, Callable[[], Any]] = {
     "distinct values are ordered": lambda: (
         papers({"a": 10}, {"a": 9}, {"a": 9}).order_by("data__a").values_list("data__a").distinct()
     ),
+    "distinct values are ordered by another key": lambda: (
+        papers({"a": 10}, {"a": 9, "b": 1}, {"a": 9.0, "b": 1}).order_by("-data__a").values_list("data__b").distinct()
+    ),
+    "distinct rows are ordered and cut": lambda: ids(papers(10, 9, 100).order_by("data").distinct()[:2]),
     "groups are ordered": lambda: (
         papers({"a": 10}, {"a": 9}, {"a": 9}).values("data__a").annotate(n=Count("id")).order_by("data__a")
     ),

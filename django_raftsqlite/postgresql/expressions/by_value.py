@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db.models import BinaryField, Count, OrderBy, TextField, Window, lookups
-from django.db.models.expressions import Col, ExpressionList, Ref
+from django.db.models.expressions import Col, ColPairs, ExpressionList, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Greatest, Least, NullIf
 from django.db.models.sql.compiler import PositionRef
@@ -234,19 +234,21 @@ class GroupingByValue:
         ]
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
-        query, columns = self.query, [each for each, _, _ in select]
-        if (
-            query.group_by is not None
-            or not query.distinct
-            or query.distinct_fields
-            or not any(is_json(field_of(each)) for each in columns)
-            or any(each.contains_over_clause or each.contains_aggregate for each in columns)
-            or any(getattr(each, "target", None) is query.get_meta().pk for each in columns)
-            or getattr(self, "qualify", None)
-        ):
+        query = self.query
+        if query.group_by is not None or not query.distinct or query.distinct_fields:
             return super().get_group_by(select, order_by)  # type: ignore[misc]
+        columns = [each for each, _, _ in select]
+        # An OrderBy among the columns is a sort key, which is already the same for equal values.
+        merged = [not isinstance(each, OrderBy) and is_json(field_of(each)) for each in columns]
+        if (
+            not any(merged)
+            or getattr(self, "qualify", None)
+            or any(each.contains_over_clause or isinstance(each, ColPairs) for each in columns)
+            or any(getattr(each, "target", None) is query.get_meta().pk for each in columns)
+        ):
+            return []
         # DISTINCT compares the texts, so GROUP BY must merge the equal values first.
         return [
-            ordinary(by_value(each), self) if is_json(field_of(each)) else (str(place), ())
-            for place, each in enumerate(columns, 1)
+            ordinary(by_value(each), self) if merged[place] else (str(place + 1), ())
+            for place, each in enumerate(columns)
         ]
