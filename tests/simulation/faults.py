@@ -230,6 +230,29 @@ class Faults:
             self._block_isolate(replace(fault, amount=0.5), machine)
             leader.hand_over()
 
+    def _blink_host(self, fault: Fault, machine: Machine, tries: int = 200) -> None:
+        """Kill a host just after its read lease was renewed, and start the next one at once."""
+        if self.over or machine.replica is None or not tries:
+            return
+        fresh = machine.replica.read_lease.until - machine.process.boottime() > 0.14
+        if fresh and machine.host._applied.index >= machine.replica.last_index:
+            self.happen(replace(fault, kind="kill", amount=0.0))
+        else:
+            self._world.after(0.002, lambda: self._blink_host(fault, machine, tries - 1))
+
+    def _delay_grant(self, fault: Fault, machine: Machine, tries: int = 200) -> None:
+        """Pause a host while the grant of its read lease is on the way, and let nothing else reach the machine."""
+        if self.over or machine.replica is None or not tries:
+            return
+        if not machine.replica.read_lease.requested:
+            self._world.after(0.0005, lambda: self._delay_grant(fault, machine, tries - 1))
+            return
+        machine.process.stalled_until = self._world.now + 0.3 + fault.lasts
+        isolation = replace(fault, amount=0.5, lasts=0.5 + fault.lasts)
+        self._world.after(
+            2 * self._simulation.scenario.delay[1], lambda: self.over or self._block_isolate(isolation, machine)
+        )
+
     # Disks
 
     def _slow_sync(self, fault: Fault, machine: Machine) -> None:

@@ -273,14 +273,24 @@ def make(
 
 
 def _with_leases(scenario: Scenario) -> Scenario:
-    """Add readers under read leases, in guests too, and faults that are over before a lease is."""
+    """Add readers under read leases, in guests too, and faults that are over before a lease is.
+
+    Half of the scenarios are shorter and lose most of their outages, since nobody holds a lease without a leader.
+    """
     chance = random.Random(f"lease faults {scenario.seed}")
-    kinds = ["kill", "exit", "block_isolate", "congest"] + ["transfer", "desert"] * (not scenario.spared)
+    kinds = ["kill", "blink_host", "blink_host", "exit", "block_isolate", "congest", "delay_grant"] + [
+        "transfer",
+        "desert",
+    ] * (not scenario.spared)
     faults = list(scenario.faults)
-    for kind in chance.choices(kinds, k=chance.choice([1, 3, 6])):
+    if chance.random() < 0.5:
+        kept = [fault for fault in faults if fault.kind not in KINDS or chance.random() < 0.1]
+        faults = [replace(fault, at=fault.at / 2) for fault in kept]
+        scenario = replace(scenario, seconds=scenario.seconds / 2)
+    for kind in chance.choices(kinds, k=chance.choice([3, 6, 9])):
         when, who = round(chance.uniform(0.0, scenario.seconds), 4), chance.choice([-1, *range(scenario.nodes)])
-        amount = 0.0 if kind == "kill" else round(chance.random(), 4)
-        faults.append(Fault(when, kind, who, amount=amount, lasts=round(chance.uniform(0.05, 0.4), 4)))
+        amount, lasts = round(chance.random(), 4), round(chance.uniform(0.05, 0.4), 4)
+        faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
     faults.sort(key=lambda fault: fault.at)
     return replace(scenario, leases=True, guests=1, faults=tuple(faults))
 
