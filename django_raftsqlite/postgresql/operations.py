@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
@@ -47,6 +48,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if internal_type.endswith("AutoField"):  # SQLite counts to 64 bits, and each id that it gives must be found
             return super().integer_field_range(internal_type)
         return BaseDatabaseOperations.integer_field_range(self, internal_type)
+
+    def adapt_ipaddressfield_value(self, value):
+        if value:
+            ipaddress.ip_address(value)  # raises the ValueError that the application gets with psycopg
+        return super().adapt_ipaddressfield_value(value)
 
     def insert_statement(self, on_conflict=None):  # noqa: ARG002 - Django's signature
         return "INSERT INTO"  # OR IGNORE would also drop the rows that break NOT NULL or CHECK

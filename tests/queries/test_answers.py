@@ -98,6 +98,22 @@ def test_a_whole_decimal_of_64_bits_is_kept(databases: Databases) -> None:
     databases.same(lambda: each(rows(wide=[D(2**63 - 1), D(2**63 - 2)]).filter(wide=2**63 - 1), "wide"), Entry)
 
 
+def test_raw_sql_is_not_rounded_to_the_places_that_it_inherits(databases: Databases) -> None:
+    def answers() -> Any:
+        found = rows(price=[D("0.10"), D("0.25")]).order_by()
+        return each(found, models.Func("price", function="SUM")), each(found, models.Func("price", function="AVG"))[
+            0
+        ] == D("0.175")
+
+    assert databases.same(answers, Entry).value == [[D("0.35")], True]
+
+
+def test_an_invalid_address_is_not_stored(databases: Databases) -> None:
+    Visit = model_of({"address": models.GenericIPAddressField()})
+    answers = databases.answers(lambda: Visit.objects.create(address="unknown"), Visit)
+    assert [type(answer.error) for answer in answers] == [ValueError, ValueError]
+
+
 def test_nan_is_refused_rather_than_stored_as_null(databases: Databases) -> None:
     assert isinstance(here(databases, lambda: rows(ratio=[float("nan")])).error, DataError)
 

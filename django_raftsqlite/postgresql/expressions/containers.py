@@ -121,9 +121,7 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
 @translates(CombinedExpression, first=True)
 def _operator(node: Any, _compiler: Any) -> None:
     if is_container(field_of(node.lhs)) or is_container(field_of(node.rhs)):
-        raise refusal(
-            f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python."
-        )
+        raise refusal(f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python.")
 
 
 @translates(ConcatPair, first=True)

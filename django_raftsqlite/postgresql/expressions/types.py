@@ -16,7 +16,7 @@ from django.conf import settings
 from django.core.exceptions import FieldError
 from django.db import models
 from django.db.models import functions
-from django.db.models.expressions import CombinedExpression, DatabaseDefault, Ref, TemporalSubtraction
+from django.db.models.expressions import CombinedExpression, DatabaseDefault, RawSQL, Ref, TemporalSubtraction
 from django.db.models.functions.datetime import TruncBase
 from django.db.models.functions.mixins import FixDecimalInputMixin
 from django.db.models.functions.window import LagLeadFunction
@@ -91,7 +91,17 @@ def declared_field(node: Any) -> Any:
 def type_of(node: Any) -> Type:
     """Return the type of a resolved expression."""
     rule = rule_for(_RULES, node)
-    return (rule and rule(node)) or type_of_field(declared_field(node))
+    found = (rule and rule(node)) or type_of_field(declared_field(node))
+    return NUMERIC if found.kind == "numeric" and rule is None and _has_unknown_places(node) else found
+
+
+def _has_unknown_places(node: Any) -> bool:
+    """Return whether a node is raw SQL. Its field may only be inherited, so its result must not be rounded to that."""
+    if not isinstance(node, models.Func):
+        return isinstance(node, RawSQL)
+    function = str(node.extra.get("function", node.function)).upper()  # type: ignore[attr-defined]
+    raw = type(node) is models.Func or is_customized(node) or object not in _stock_bases(type(node))
+    return raw and function not in {"SUM", "MIN", "MAX", "ABS"}
 
 
 def rule_for(rules: dict[type, Any], node: Any) -> Any:
