@@ -96,7 +96,7 @@ def type_of(node: Any) -> Type:
 
 
 def _has_unknown_places(node: Any) -> bool:
-    """Return whether a node is raw SQL. Its field may only be inherited, so its result must not be rounded to that."""
+    """Return whether a node is raw SQL. Its field may only be inherited, so the result must not be rounded."""
     if not isinstance(node, models.Func):
         return isinstance(node, RawSQL)
     function = str(node.extra.get("function", node.function)).upper()  # type: ignore[attr-defined]
