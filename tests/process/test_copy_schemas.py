@@ -24,9 +24,14 @@ IN, OUT = "copy --from pg --to default --yes", "copy --from default --to pg --ye
 
 
 @pytest.fixture(scope="module")
-def database():
-    with running_postgresql() as server:
-        yield server.new_database()
+def server():
+    with running_postgresql(standbys=1) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def database(server):
+    return server.new_database()
 
 
 @pytest.fixture(scope="module")
@@ -158,6 +163,23 @@ def test_a_table_that_is_refilled_while_the_copy_begins_arrives_whole(site, data
         job.commit()
         copying.result()
     assert site("Refund.objects.get().text") == "new"
+
+
+def test_a_replica_is_named_and_refused_while_it_is_behind(site, server):
+    site(f"connections.settings['replica'] = {{**connections.settings['pg'], 'PORT': {server.standby_port}}}", "0")
+    ((written,),) = pg(site, "SELECT pg_current_wal_lsn()")
+    replayed = f"SELECT pg_last_wal_replay_lsn() >= '{written}'"
+    wait_until("the replica has the tables", lambda: site(f"sql('replica', {replayed!r})")[0][0] or None)
+    site("sql('replica', 'SELECT pg_wal_replay_pause()')")
+    paused = "sql('replica', 'SELECT pg_get_wal_replay_pause_state()') == [('paused',)] or None"
+    wait_until("the replica pauses", lambda: site(paused))
+    pg(site, "SET synchronous_commit = on; DELETE FROM arriving_refund")
+    words = IN.replace("pg", "replica")
+    impatient = "with mock.patch.object(engines, 'monotonic', side_effect=[0, 1e9]):"
+    assert "replica that is behind" in site(f"{impatient} ended = raft({words.split()})", "ended[1]")
+    site("sql('replica', 'SELECT pg_wal_replay_resume()')")
+    assert "replica is a replica" in site.raft(words)
+    assert_equal(site)
 
 
 def test_a_large_value_adds_only_a_few_batches(site):

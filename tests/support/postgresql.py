@@ -23,12 +23,17 @@ class Postgresql(PostgresqlGroup):
         client = {key: self.environment[f"PG{key}"] for key in ("HOST", "PORT", "USER", "PASSWORD")}
         return {"ENGINE": "django.db.backends.postgresql", "NAME": name, **client}
 
+    @property
+    def standby_port(self) -> int:
+        """The port of the first standby."""
+        return self._ports[1]
+
 
 @contextmanager
-def running_postgresql() -> Iterator[Postgresql]:
+def running_postgresql(standbys: int = 0) -> Iterator[Postgresql]:
     """Run one server until the block ends, and then delete its data. Skip the test if PostgreSQL is not installed."""
     if installed_programs() is None:
         pytest.skip("PostgreSQL is not installed")
-    with closing(Postgresql(Path(tempfile.gettempdir()), standbys=0)) as server:
+    with closing(Postgresql(Path(tempfile.gettempdir()), standbys=standbys)) as server:
         server.start()
         yield server
