@@ -8,6 +8,7 @@ import re
 import sys
 from pathlib import Path
 
+from .compatibility import excused
 from .environment import SERIES, Missing
 from .suite import SQLITE3, Way, run_django
 from .verdict import Baseline, Report, compare, describe, tested_version
@@ -29,7 +30,7 @@ def main() -> int:
                 sys.exit("a baseline is made of the whole suite: leave --labels out")
             print(f"wrote {Baseline.of(report).write(_series(report['django']))}")
             return 0
-        passed = _judge(report)
+        passed = _judge(report, way)
         if options.ratio:
             theirs = _run(options, SQLITE3)
             # Processor time is the fairer measure on a machine that also runs other work.
@@ -53,13 +54,15 @@ def _run(options: argparse.Namespace, way: Way) -> Report:
     )
 
 
-def _judge(report: Report) -> bool:
+def _judge(report: Report, way: Way) -> bool:
     series = _series(report["django"])
     try:
         baseline = Baseline.read(series)
     except FileNotFoundError as error:
         sys.exit(f"there is no baseline for Django {series} ({error.filename}): make one with --baseline")
     verdict = compare(report, baseline)
+    if way.compatibility:
+        verdict = excused(verdict)
     print(describe(report, baseline, verdict))
     return verdict.passed
 
