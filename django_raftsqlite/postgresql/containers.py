@@ -127,6 +127,8 @@ class ContainerOperations:
     def get_db_converters(self, expression: Any) -> list[Any]:
         field, connection = field_of(expression), self.connection
         if not is_array(field):
+            if hasattr(expression, "base_field") and getattr(expression.base_field, "remote_field", None):
+                expression = Value(None, field)  # one element of an array of foreign keys
             return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
         base, name = element_field(field), element_type(field, connection, limits=False)
         element = Value(None, base)

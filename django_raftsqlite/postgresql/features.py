@@ -20,6 +20,7 @@ class DatabaseFeatures(PlainFeatures):
     can_distinct_on_fields = True
     supports_json_field_contains = True
     has_native_json_field = True
+    supports_aggregate_distinct_multiple_argument = True  # of StringAgg
     json_key_contains_list_matching_requires_list = True
     has_case_insensitive_like = False
     prohibits_null_characters_in_text_exception = (DataError, "A text cannot contain NUL (0x00) characters")  # type: ignore[assignment]
