@@ -130,7 +130,7 @@ class TouchedRows:
             self._is_recorded = session.enabled
             return
         self.rows = [row for row in rows if (row.table.name, row.operation) != (IN_COMMIT_ORDER, "INSERT")]
-        for row in sorted(self.rows, key=lambda row: row.lock):
+        for row in sorted(self.rows, key=lambda row: row.lock) if len(self.rows) > 1 else self.rows:
             stored = [row.values[place] for place in row.table.stored]
             self._digest.update(pack((row.table.name, row.operation, stored, row.replaced)))
 
