@@ -119,6 +119,8 @@ def _bound(value: Any) -> Any:
             raise DataError("A text cannot contain NUL (0x00) characters, as on PostgreSQL.")
     elif isinstance(value, Decimal):
         return decimal_functions.to_sqlite(decimal_functions.checked(value))
-    elif isinstance(value, float) and math.isnan(value):
-        raise DataError("The float NaN is not supported, because SQLite would take it for NULL.")
+    elif isinstance(value, float):
+        if math.isnan(value):
+            raise DataError("The float NaN is not supported, because SQLite would take it for NULL.")
+        return value + 0.0  # psycopg writes -0.0 as a `numeric`, whose zero has no sign
     return value

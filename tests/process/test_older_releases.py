@@ -244,6 +244,16 @@ def test_an_archive_with_a_digest_of_whole_tables_is_restored(
     assert titles[0] == "RIVER 1"
 
 
+def test_an_archive_with_kept_ids_and_postgresqls_functions_is_restored(unpack: Callable[[str, str], Path]) -> None:
+    folder, expected = unpack("format7", "functions"), EXPECTED["format7"]["functions"]["book"]
+    assert expected[-1] == [13, "ÉLAN", 1.3]
+    books = "SELECT id, title, price FROM book ORDER BY id"
+    assert json.loads(run_site(PRESENT, folder, [], [books])[-1]) == expected
+    last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
+    assert json.loads(run_site(PRESENT, folder, [restore], [books])[-1]) == expected
+
+
 def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
     """Such a leader deletes the newest segments if it cannot read them. Here it continues the archive."""
     folder = unpack("format4", "one")

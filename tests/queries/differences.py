@@ -97,7 +97,14 @@ def _invalid_on_postgresql(difference: Difference) -> bool:
 @listed("Values that SQLite cannot hold")
 def _beyond_sqlite(difference: Difference) -> bool:
     error = difference.seen.error
-    return isinstance(error, DataError) and ", because SQLite " in str(error)
+    if isinstance(error, DataError) and ", because SQLite " in str(error):
+        return True
+    in_array = re.search(r"ArrayAgg\(|ArraySubquery\(", difference.tree.code)
+    return bool(in_array) and difference.differs_only(
+        lambda left, right: (
+            isinstance(left, Decimal) and isinstance(right, Decimal) and f"{left:.14e}" == f"{right:.14e}"
+        )
+    )
 
 
 @listed("Of equal decimals with different places")
@@ -127,6 +134,8 @@ def _last_digits(difference: Difference) -> bool:
     def close(left: Any, right: Any) -> bool:
         if type(left) is type(right) is timedelta and re.search(r"Avg\(|[*/] ", difference.tree.code):
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
+        if type(left) is type(right) is Decimal and Decimal(float(left)) == left and len(str(left)) > 25:
+            left, right = float(left), float(right)  # Django has made a Decimal of a float
         return type(left) is type(right) is float and math.isclose(left, right, rel_tol=1e-13)
 
     overflows = "out of range: overflow" in str(difference.expected.error) and difference.seen.error is None
