@@ -8,6 +8,7 @@ compilers, so no class of Django is patched, and other aliases are unaffected.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
 - ``containers`` stores and reads JSON and arrays, and ``container_schema`` declares their columns and indexes.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
+- ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``constraints`` and ``columns`` are parts of the schema editor.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
 """

@@ -13,7 +13,7 @@ from django.db.models import functions
 from django.db.models.expressions import CombinedExpression
 
 from ..translations import Sql, translates
-from . import types
+from . import float4, types
 from .casts import as_float, coerced, within
 from .sql import argument, call, fill, is_repeatable, ordinary, refusal
 from .types import FLOAT, Type, rule_for, type_of
@@ -62,6 +62,8 @@ def _operator(node: Any, compiler: Any) -> Sql | None:
     target, is_function = type_of(node), isinstance(node, functions.Mod)
     nodes = types.operands(node) if is_function else [node.lhs, node.rhs]
     if target.kind not in {"integer", "float"} or types.common_type(map(type_of, nodes)).kind not in types.NUMBERS:
+        return None
+    if target == FLOAT and float4.is_real(node):
         return None
     write = as_float if target == FLOAT else lambda each, compiler: ordinary(coerced(each, target), compiler)
     parts = [argument(each, compiler, write) if is_function else write(each, compiler) for each in nodes]

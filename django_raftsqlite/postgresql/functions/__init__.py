@@ -6,6 +6,11 @@ which begins with `pg2_` instead of `pg1_`. For the same reason, no function may
 
 A function reports a bad value by raising DataError, and a case that is not implemented by raising NotSupportedError,
 both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exception of the same name.
+
+- ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
+- ``casts`` converts from and to text, and ``regex`` translates regular expressions.
+- ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
+- ``unicode`` reads the frozen tables in ``data``.
 """
 
 from __future__ import annotations
