@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 from django.db.backends.base.introspection import TableInfo
 from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQLiteDatabaseIntrospection
+from sqlparse.exceptions import SQLParseError
 
+from .postgresql.marker import definitions
 from .sqlite.tables import PREFIX as OWN_TABLES
+from .sqlite.text import outer_tokens
 
 __all__ = ["OWN_TABLES", "DatabaseIntrospection"]
 
@@ -17,3 +21,29 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
 
     def get_table_list(self, cursor: Any) -> list[TableInfo]:
         return [table for table in super().get_table_list(cursor) if not table.name.startswith(OWN_TABLES)]
+
+    # Django reads a table's SQL with sqlparse, which refuses a long generated column, such as a search vector.
+
+    def _parse_table_constraints(self, sql: str, columns: Any) -> Any:
+        parse = super()._parse_table_constraints  # type: ignore[misc]  # the stubs lack it
+        try:
+            return parse(sql, columns)
+        except SQLParseError:
+            return parse(f"CREATE TABLE t ({','.join(map(_without_expression, definitions(sql)))})", columns)
+
+    def _get_column_collations(self, cursor: Any, table_name: str) -> Any:
+        try:
+            return super()._get_column_collations(cursor, table_name)  # type: ignore[misc]  # the same
+        except SQLParseError:
+            cursor.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = %s", [table_name])
+            columns = [[token for _, token in outer_tokens(each)] for each in definitions(cursor.fetchone()[0])]
+            return {each[0].name: b.text for each in columns for a, b in pairwise(each) if a.text == "COLLATE"}
+
+
+def _without_expression(definition: str) -> str:
+    """Return a column's definition without the expression that generates its values."""
+    found = list(outer_tokens(definition))
+    for (start, word), (end, _) in zip(found, found[2:], strict=False):
+        if word.text.upper() == "AS":
+            return definition[:start] + definition[end + 1 :]
+    return definition

@@ -169,3 +169,15 @@ def test_migrate_runs_nothing_where_it_may_not_know_what_the_group_has_applied(m
     assert "shop_product" in tables()
     call_command("migrate", "shop", "zero", verbosity=0)
     call_command("migrate", "shop", verbosity=0)
+
+
+def test_a_table_with_a_very_long_generated_column_can_be_introspected() -> None:
+    generated = f"c GENERATED ALWAYS AS (a IN ({', '.join(map(str, range(3500)))})) STORED"
+    with connection.cursor() as cursor:
+        cursor.execute(f'CREATE TABLE wide (a, "b" text COLLATE nocase, {generated}, CONSTRAINT one UNIQUE (a, c))')
+        try:
+            assert connection.introspection.get_constraints(cursor, "wide")["one"]["columns"] == ["a", "c"]
+            columns = connection.introspection.get_table_description(cursor, "wide")
+            assert [each.collation for each in columns] == [None, "nocase", None]
+        finally:
+            cursor.execute("DROP TABLE wide")
