@@ -85,10 +85,8 @@ class ColumnEditor(ContainerSchema):
             with self.one_transaction():
                 self._refuse_to_cut_elements(old_field, new_field)
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)
-                for (
-                    old,
-                    new,
-                ) in self._conversions:  # their tables were not rebuilt, so the columns kept their affinity
+                # The remaining tables were not rebuilt, so their columns kept their affinity.
+                for old, new in self._conversions:
                     column, value = self.quote_name(new.column), self._converted(new, old, new)
                     self.execute(
                         f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None
