@@ -8,10 +8,12 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
+from django.conf import settings
 from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
+from django.utils import timezone
 
 from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
@@ -48,6 +50,12 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if internal_type.endswith("AutoField"):  # SQLite counts to 64 bits, and each id that it gives must be found
             return super().integer_field_range(internal_type)
         return BaseDatabaseOperations.integer_field_range(self, internal_type)
+
+    def adapt_datetimefield_value(self, value):
+        if not settings.USE_TZ and isinstance(value, datetime) and timezone.is_aware(value):
+            # PostgreSQL keeps the instant, and returns it as a local time.
+            value = value.astimezone(settings.TIME_ZONE and timezone.get_default_timezone()).replace(tzinfo=None)
+        return super().adapt_datetimefield_value(value)
 
     def adapt_ipaddressfield_value(self, value):
         if value:
