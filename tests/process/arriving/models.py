@@ -37,10 +37,7 @@ class Refund(models.Model):
     gross = models.IntegerField(null=True, unique=True)
 
     class Meta:
-        constraints = (
-            models.UniqueConstraint(fields=["id", "text"], include=["gross"], name="covering"),
-            models.CheckConstraint(condition=~models.Q(gross__in=range(-3500, 0)), name="too_long_for_sqlparse"),
-        )
+        constraints = (models.UniqueConstraint(fields=["id", "text"], include=["gross"], name="covering"),)
 
 
 def sql(using, statement):
