@@ -51,7 +51,8 @@ def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
 def _faults(part: Any, configuration: Configuration) -> Iterator[tuple[str, str]]:
     """Yield what cannot work in a part of a model or a migration, and a hint."""
     yield from ((f"{_PACKAGE[:-1]}'s {name}", _REFUSED[base]) for name, base in _classes(part) if base in _REFUSED)
-    if (collation := getattr(part, "db_collation", None)) and not _has_collation(collation, configuration):
+    collation = getattr(part, "db_collation", None)
+    if collation and isinstance(collation, str) and not _has_collation(collation, configuration):
         yield f"the collation {collation!r}", _COLLATION_HINT
 
 
