@@ -11,6 +11,7 @@ from django.core import checks
 from django.db import Error, connections, router
 from django.db.migrations import CreateModel
 from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.operations.base import Operation
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
 
@@ -51,8 +52,7 @@ def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
 def _faults(part: Any, configuration: Configuration) -> Iterator[tuple[str, str]]:
     """Yield what cannot work in a part of a model or a migration, and a hint."""
     yield from ((f"{_PACKAGE[:-1]}'s {name}", _REFUSED[base]) for name, base in _classes(part) if base in _REFUSED)
-    collation = getattr(part, "db_collation", None)
-    if collation and isinstance(collation, str) and not _has_collation(collation, configuration):
+    if (collation := getattr(part, "db_collation", None)) and not _has_collation(collation, configuration):
         yield f"the collation {collation!r}", _COLLATION_HINT
 
 
@@ -105,6 +105,8 @@ def _is_empty_index(model: Any, part: Any) -> bool:
 def _migrated_parts(operations: Any) -> Iterator[Any]:
     """Yield operations, with the constraints and the collated fields that they create."""
     for operation in operations:
+        if not isinstance(operation, Operation):
+            continue  # without psycopg, Django's own tests have mocks here
         yield operation
         yield from _migrated_parts(getattr(operation, "database_operations", ()))
         yield from (getattr(operation, "options", None) or {}).get("constraints", ())
