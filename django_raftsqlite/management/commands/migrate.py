@@ -88,7 +88,7 @@ class Command(Overridden):
         nested = connection.in_atomic_block or alias in _migrating.get()
         if only_looks or nested or not has_node(connection) or connection.settings_dict.get(TEST):
             return super().handle(*args, **options)
-        self._connection, self._held, self._no_leader = connection, None, None
+        self._connection, self._held = connection, None
         self._transaction = ExitStack()
         verbose = bool(options.get("verbosity", 1))
         with ExitStack() as stack:
@@ -116,7 +116,7 @@ class Command(Overridden):
         It asks repeatedly instead of queueing, to notice if the quorum is lost: the other machines' nodes may have
         been hosted by their own ``migrate``.
         """
-        connection, deadline = self._connection, monotonic() + wait
+        connection, deadline, self._no_leader = self._connection, monotonic() + wait, None
         while True:
             try:
                 with connection.wrap_database_errors:

@@ -99,7 +99,7 @@ def _has_unknown_places(node: Any) -> bool:
     """Return whether a node is raw SQL. Its field may only be inherited, so the result must not be rounded."""
     if not isinstance(node, models.Func):
         return isinstance(node, RawSQL)
-    function = str(node.extra.get("function", node.function)).upper()  # type: ignore[attr-defined]
+    function = str(node.extra.get("function", node.function)).upper()
     raw = type(node) is models.Func or is_customized(node) or object not in _stock_bases(type(node))
     return raw and function not in {"SUM", "MIN", "MAX", "ABS"}
 
