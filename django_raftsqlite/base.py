@@ -99,7 +99,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         self.pattern_ops = text.PATTERN_OPERATORS
 
     @contextlib.contextmanager
-    def answering_as_sqlite(self) -> Iterator[None]:
+    def _answering_as_sqlite(self) -> Iterator[None]:
         """Make the ORM write its SQL as without ``"compatibility"`` in this block."""
         plain = {"operators": DatabaseWrapper.operators, "pattern_ops": DatabaseWrapper.pattern_ops}
         replaced = {"ops": DatabaseOperations(self), "features": DatabaseFeatures(self), **plain}

@@ -27,6 +27,7 @@ NAMES = (
     "middleware",
     "node",
     "notices",
+    "postgresql",
     "raft",
     "sqlite",
     "statements",

@@ -221,7 +221,7 @@ class _Writing(Translating):
             if not isinstance(error.__cause__, UpgradeUnfinished):
                 raise
         _warn_of_upgrade(self.connection.alias)
-        with self.connection.answering_as_sqlite():
+        with self.connection._answering_as_sqlite():
             return getattr(self.query.get_compiler(self.using, self.connection), method)(*args, **kwargs)
 
 

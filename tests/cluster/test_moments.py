@@ -307,7 +307,7 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place:
 
     fetch(place, first, path)
     with pytest.raises(NoMoment, match=f"differs from log index {second.index} on"):
-        moments._apply(trio.configs[0], log, first, second.index, path, aborts={})
+        moments._apply(trio.configs[0], log, first, second.index, path, aborts={}, warn=None, observe=lambda _: None)
 
 
 def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: Path, place: Folder) -> None:

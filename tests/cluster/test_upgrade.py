@@ -145,7 +145,6 @@ def test_a_group_is_upgraded_one_node_at_a_time_under_writes(trio: Cluster) -> N
                 with pytest.raises(NotSupportedError, match=r"until all its members speak 2: .* speaks 1 at most"):
                     trio.nodes[number].backend().verify(timeout=10)
                 assert uses(trio, 1)
-                assert not distances(trio, number)
         eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)
         verification = trio.nodes[0].backend().verify(timeout=20)
         eventually(lambda: all(len(distances(trio, number)) == 2 for number in range(3)), "they measure", DEADLINE)

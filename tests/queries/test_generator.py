@@ -32,7 +32,7 @@ def test_random_queries_give_the_answers_of_postgresql(runner: Runner) -> None:
 @pytest.mark.filterwarnings("ignore")
 def test_the_comparison_rejects_the_answers_of_sqlite(runner: Runner) -> None:
     runner.run_seed(0)  # loads the rows
-    with runner.databases.here.answering_as_sqlite():
+    with runner.databases.here._answering_as_sqlite():
         assert sum(runner.run_seed(seed).kind == FAILURE for seed in range(SEEDS_PER_DATASET)) > 2
 
 

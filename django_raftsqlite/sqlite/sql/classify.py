@@ -16,7 +16,9 @@ from typing import Final
 
 import apsw
 
+from ...common.unhooked import UnhookedConnection
 from ...exceptions import NotSupportedError, ProgrammingError
+from .. import forking
 from ..determinism.connections import Connection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
@@ -532,7 +534,7 @@ def _is_physical(table: str) -> bool:
 
 @cache
 def _all_pragmas() -> frozenset[str]:
-    with closing(apsw.Connection(":memory:")) as connection:
+    with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         return frozenset(str(name) for (name,) in connection.execute("PRAGMA pragma_list"))
 
 
