@@ -42,6 +42,7 @@ FAILING = {
 
 def excused(verdict: Verdict) -> Verdict:
     """Return a verdict that lists those failures, and the tests that the setting's feature flags skip."""
+    import django_raftsqlite.base  # noqa: F401 - Django cannot import its SQLite features first
     from django_raftsqlite.postgresql.features import DatabaseFeatures
 
     reasons = {name: reason for reason, names in FAILING.items() for name in names.split()}
