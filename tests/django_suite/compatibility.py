@@ -1,5 +1,7 @@
 """The tests of Django's suite that cannot pass with ``"compatibility": "postgresql"``, each with the reason."""
 
+# ruff: noqa: E501 - the names of tests are long
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -8,6 +10,11 @@ from .verdict import Verdict
 
 FAILING = {
     "the test looks for the text of Django's SQL": """
+        aggregation.tests.AggregateAnnotationPruningTests.test_referenced_aggregate_annotation_kept
+        aggregation.tests.AggregateAnnotationPruningTests.test_referenced_composed_subquery_requires_wrapping
+        aggregation.tests.AggregateAnnotationPruningTests.test_referenced_subquery_requires_wrapping
+        aggregation_regress.tests.AggregationTests.test_annotation_with_value
+        expressions.tests.BasicExpressionsTests.test_aggregate_subquery_annotation
         indexes.tests.CoveringIndexTests.test_covering_func_index
         indexes.tests.CoveringIndexTests.test_covering_index
         indexes.tests.CoveringIndexTests.test_covering_partial_index
@@ -36,6 +43,17 @@ FAILING = {
         migrations.test_operations.OperationTests.test_add_deferred_unique_constraint
         migrations.test_operations.OperationTests.test_create_model_with_deferred_unique_constraint
         migrations.test_operations.OperationTests.test_remove_deferred_unique_constraint
+    """,
+    "the test expects SQLite's answer or error, where PostgreSQL has another": """
+        db_functions.comparison.test_cast.CastTests.test_cast_from_db_datetime_to_time
+        db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_duration_without_native_duration_field
+        db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_duration_without_native_duration_field
+        db_functions.math.test_round.RoundTests.test_unsupported_negative_precision
+        expressions.tests.IterableLookupInnerExpressionsTests.test_expressions_not_introduce_sql_injection_via_untrusted_string_inclusion
+    """,
+    "an unknown part of a time raises NotSupportedError, not ValueError": """
+        db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_lookup_name_sql_injection
+        db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_lookup_name_sql_injection
     """,
 }
 
