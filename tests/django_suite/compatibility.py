@@ -1,7 +1,5 @@
 """The tests of Django's suite that cannot pass with ``"compatibility": "postgresql"``, each with the reason."""
 
-# ruff: noqa: E501 - the names of tests are long
-
 from __future__ import annotations
 
 from dataclasses import replace
