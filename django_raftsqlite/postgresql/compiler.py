@@ -93,7 +93,9 @@ class SQLCompiler(Translating, GroupingByValue, plain_compiler.SQLCompiler):
             return super().execute_sql(*args, **kwargs)
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
-        if self.query.distinct_fields and not (self.numbers_rows or self.query.combinator):
+        query = self.query
+        # Django puts a filter on a window around a copy of the query, and then that copy comes here.
+        if query.distinct_fields and not (self.numbers_rows or query.combinator or query.where.contains_over_clause):
             return distinct.first_of_each_group(self, with_limits=with_limits)
         with self.connection.wrap_database_errors:
             sql, params = super().as_sql(with_limits, with_col_aliases)

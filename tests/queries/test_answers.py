@@ -193,6 +193,15 @@ def test_a_filtered_window_counts_the_rows_that_follow(databases: Databases) -> 
     assert databases.same(lambda: each(rows(n=[None, 1, 1]), window), Entry).value == [5, 3, None]
 
 
+def test_a_filter_on_a_window_follows_distinct_fields(databases: Databases) -> None:
+    def answers() -> Any:
+        found = rows(n=[1, 1, 2, 3, 3], price=[D(5), D(6), D(1), D(7), D(8)])
+        found = found.annotate(total=Window(Sum("price"), partition_by="n")).filter(total__gt=10)
+        return found.order_by("n", "-id").distinct("n").values_list("id", "total")
+
+    assert databases.same(answers, Entry).value == [[2, D(11)], [5, D(15)]]
+
+
 def test_the_parts_of_a_union_keep_their_order_limit_and_places(databases: Databases) -> None:
     def answers() -> Any:
         found = rows(price=[D("9.50"), D("10.00"), D("2.00")], wide=[D("0.12345678"), None, D(3)])
