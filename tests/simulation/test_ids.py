@@ -55,7 +55,7 @@ def test_a_transaction_conflicts_if_a_failure_has_cost_its_id(failure):
 
         def fail(guest):
             if failure == "freeze":
-                guest.stalled_until = cluster.world.now + 3.0
+                guest.stalled_until = cluster.world.now + 4.0  # row locks survive three seconds
             else:
                 cluster.second.kill()
                 cluster.second.boot()
