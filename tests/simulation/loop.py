@@ -61,7 +61,7 @@ class Loop:
         self._ready: deque[tuple[Callable[..., Any], tuple[Any, ...]]] = deque()
         self._waiting: Any = None
         self._tasks: list[_Coroutine] = []
-        self.stopped = False
+        self.stopped = self.in_callback = False
 
     def time(self) -> float:
         """Return the time on the monotonic clock of the process."""
@@ -107,7 +107,9 @@ class Loop:
         while not self.stopped:
             while self._ready:
                 callback, arguments = self._ready.popleft()
+                self.in_callback = True
                 callback(*arguments)
+                self.in_callback = False
             if not self.stopped:
                 self._waiting = self._world.ticket()
                 self._world.wait()
