@@ -133,7 +133,7 @@ class ContainerOperations:
         base, name = element_field(field), element_type(field, connection, limits=False)
         element = Value(None, base)
         source = _collected(expression)
-        found = type_of_field(base) if source is None else type_of(source)
+        found = type_of_field(base) if source is None or is_array(field_of(source)) else type_of(source)
         if found.kind in {*NUMBERS, *MOMENTS}:
             steps = self.converters_of(found)  # type: ignore[attr-defined]
         else:

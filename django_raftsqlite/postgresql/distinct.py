@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.core.exceptions import EmptyResultSet
 from django.db import NotSupportedError, ProgrammingError
 from django.db.models.constants import LOOKUP_SEP
 from django.db.models.expressions import Col, ColPairs
@@ -72,6 +73,13 @@ def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], st
     return columns, ", ".join(f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer))
 
 
+def _take_columns(compiler: Any, inner: Any) -> None:
+    compiler.select = inner.select[: inner.col_count]
+    compiler.has_extra_select = False
+    for name in ("klass_info", "annotation_col_map", "col_count"):
+        setattr(compiler, name, getattr(inner, name))
+
+
 def first_of_each_group(compiler: Any, *, with_limits: bool) -> Sql:
     """Return the SQL of a query with ``distinct(*fields)``, and set up ``compiler`` for reading its rows."""
     query = compiler.query
@@ -79,11 +87,12 @@ def first_of_each_group(compiler: Any, *, with_limits: bool) -> Sql:
         raise NotSupportedError("FOR UPDATE is not allowed with DISTINCT clause")
     inner = type(compiler)(query.clone(), compiler.connection, compiler.using, compiler.elide_empty)
     inner.numbers_rows, inner.query.explain_info = True, None
-    sql, params = inner.as_sql(with_limits=False, with_col_aliases=True)
-    compiler.select = inner.select[: inner.col_count]
-    compiler.has_extra_select = False
-    for name in ("klass_info", "annotation_col_map", "col_count"):
-        setattr(compiler, name, getattr(inner, name))
+    try:
+        sql, params = inner.as_sql(with_limits=False, with_col_aliases=True)
+    except EmptyResultSet:
+        _take_columns(compiler, inner)  # Django reads them even if it sends no query
+        raise
+    _take_columns(compiler, inner)
     operations = compiler.connection.ops
     columns = ", ".join(operations.quote_name(alias) for _, _, alias in compiler.select)
     parts = [f'SELECT {columns} FROM ({sql}) WHERE "place in group" = 1 ORDER BY {inner.order_of_groups}']

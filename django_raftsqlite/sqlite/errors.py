@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from traceback import walk_tb
+from types import TracebackType
 
 import apsw
 
@@ -161,9 +163,16 @@ def user_function(exc: BaseException) -> str | None:
         code = traceback.tb_frame.f_code
         match = _FRAME.match(code.co_name) if code.co_filename.startswith("src/") else None
         if match is not None:
-            return match.group(1) or "window function or collation"
+            return match.group(1) or _unnamed(traceback)
         traceback = traceback.tb_next
     return None
+
+
+def _unnamed(traceback: TracebackType) -> str:
+    """Describe a window function or a collation, whose name APSW omits. Its module shows whether it is ours."""
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(traceback))
+    ours = any(each.startswith("django_raftsqlite.postgresql.") for each in modules)
+    return f"{POSTGRESQL_PREFIX}*" if ours else "window function or collation"
 
 
 _FRAME = re.compile(r"user-defined-(?:scalar|aggregate(?:-step|-final)?)-(.+)|window-function-|Collation_callback")

@@ -89,8 +89,15 @@ class Runner:
         elif isinstance(seen.error, NotSupportedError):
             kind = REFUSED
         else:
-            kind = listed_kind(Difference(case.tree, expected, seen, partial(self._answers, case))) or FAILURE
+            others = partial(self._answers, case), partial(self._with_written_joins, case)
+            kind = listed_kind(Difference(case.tree, expected, seen, *others)) or FAILURE
         return Outcome(case, kind, expected, seen)
+
+    def _with_written_joins(self, case: Case) -> Answer:
+        connection = self.databases.postgresql
+        with as_default(connection), rolled_back(), connection.cursor() as cursor:
+            cursor.execute("SET LOCAL join_collapse_limit = 1")
+            return self._answer(connection, case, case.tree.code, case.tree.symbol == "any.write")
 
     def _answers(self, case: Case, code: str, writes: bool = False) -> tuple[Answer, Answer]:
         if self._dataset != case.dataset:
@@ -113,7 +120,7 @@ class Runner:
                 "rows": [each.model.objects.order_by("id").values() for each in self._named(code)],
             }
 
-        with as_default(connection), rolled_back() if writes or case.hidden else nullcontext():
+        with as_default(connection), rolled_back() if writes or case.hidden or ".update(" in code else nullcontext():
             for table in self.tables:
                 if ids := [eval(key, NAMES) for model, key in case.hidden if model is table.model]:
                     table.model.objects.filter(id__in=ids)._raw_delete("default")

@@ -11,6 +11,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import Any
 
+from django.core.exceptions import FieldError
 from django.db import DataError, IntegrityError, NotSupportedError, ProgrammingError
 
 from .databases import Answer
@@ -26,12 +27,15 @@ class Difference:
     seen: Answer
     answers: Callable[[str], tuple[Answer, Answer]]
     """Runs other code on the same rows, on PostgreSQL and here."""
+    with_written_joins: Callable[[], Answer]
+    """Runs the case on PostgreSQL again, which then joins the tables in the order of the SQL."""
 
     @cached_property
     def parts(self) -> list[tuple[Tree, Answer, Answer]]:
         """Each expression in the case, with its values for all rows on PostgreSQL and here."""
         found = []
-        for part in {each.code: each for each in self.tree.walk() if each.is_expression}.values():
+        expressions = (each for each in self.tree.walk() if each.is_expression or each.symbol == "any.expression")
+        for part in {each.code: each for each in expressions}.values():
             code = f"ExpressionWrapper({part.code}, BooleanField())" if part.symbol == "cond" else part.code
             if "parent__" in code:  # PostgreSQL may compute it for the rows that are nobody's parent, too
                 own = code.replace("parent__", "")
@@ -49,6 +53,13 @@ class Difference:
             return False
         singly = [self.answers(f"{found[1]}.filter(id={row}){found[2]}") for row in range(1, 13)]
         return all(type(expected.error) is type(seen.error) for expected, seen in singly)
+
+    def fails_for_other_rows(self) -> bool:
+        """Return whether the case is an update of no row, which without its filter fails on both databases."""
+        found = re.fullmatch(r"Item\.objects\.filter\(.*\)(\.update\(.*\))", self.tree.code)
+        if found is None or self.seen.error is not None or self.seen.value["result"]:
+            return False
+        return all(isinstance(each.error, DataError) for each in self.answers(f"Item.objects{found[1]}"))
 
     def differs_only(self, accept: Callable[[Any, Any], bool]) -> bool:
         """Return whether both answers have one shape, and each pair of values is equal or accepted."""
@@ -136,7 +147,9 @@ def _last_digits(difference: Difference) -> bool:
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
         if type(left) is type(right) is Decimal and Decimal(float(left)) == left and len(str(left)) > 25:
             left, right = float(left), float(right)  # Django has made a Decimal of a float
-        return type(left) is type(right) is float and math.isclose(left, right, rel_tol=1e-13)
+        # A variance subtracts large sums, which magnifies their last digits.
+        tolerance = 1e-9 if re.search(r"StdDev\(|Variance\(", difference.tree.code) else 1e-13
+        return type(left) is type(right) is float and math.isclose(left, right, rel_tol=tolerance)
 
     overflows = "out of range: overflow" in str(difference.expected.error) and difference.seen.error is None
     sums_floats = any(each.symbol.startswith(("float.aggregate", "window")) for each in difference.tree.walk())
@@ -158,8 +171,14 @@ def _order_of_evaluation(difference: Difference) -> bool:
     from raising in a branch that Case does not take. PostgreSQL itself computes constants in advance.
     """
     errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
+    if isinstance(difference.expected.error, FieldError) and "syntax error in tsquery" in str(difference.seen.error):
+        return True  # a constant query is parsed here before Django finds the case's other error
     if not any(isinstance(error, DataError) for error in errors):
         return False
+    if difference.seen.error is None and (
+        difference.fails_for_other_rows() or difference.with_written_joins() == difference.seen
+    ):
+        return True
     if {type(error) for error in errors} == {DataError, IntegrityError} and difference.fails_both_ways():
         return True
     planned = (

@@ -293,3 +293,26 @@ def test_an_alias_without_the_setting_sends_djangos_own_sql(databases: Databases
     handlers = (ConnectionHandler({"default": {"ENGINE": name, "NAME": tmp_path / "db"}}) for name in engines)
     plain, djangos = (query.query.get_compiler(connection=handler["default"]).as_sql() for handler in handlers)
     assert plain == djangos != translated
+
+
+def test_distinct_fields_finds_nothing_if_no_row_can_match(databases: Databases) -> None:
+    def answers() -> Any:
+        found = rows(n=[1, 1]).order_by("n").distinct("n")
+        empty = found.filter(id__in=[]), found.none(), found.filter(n=2**40)
+        return [(each, each.values("n"), each.values_list("id"), each.count(), each.first()) for each in empty]
+
+    assert databases.same(answers, Entry).value == [[[], [], [], 0, None]] * 3
+
+
+@pytest.mark.parametrize("spread", [models.StdDev("ratio"), Window(models.Variance("ratio"))], ids=repr)
+def test_an_overflow_in_an_aggregate_is_a_data_error(databases: Databases, spread: Any) -> None:
+    def answer() -> Any:
+        return each(rows(ratio=[-1e308, 100.0]).order_by().values("n"), spread)
+
+    for way in (answer, transaction.atomic(answer)):
+        assert isinstance(databases.same(way, Entry).error, DataError)
+
+
+def test_a_bitwise_operator_on_decimals_is_refused(databases: Databases) -> None:
+    found = here(databases, lambda: each(rows(n=[1]), fn.Cast(F("price").bitor(1), models.TextField())))
+    assert isinstance(found.error, NotSupportedError) and "operator | on decimals" in str(found.error)

@@ -272,3 +272,19 @@ def test_a_row_that_an_array_selects_can_be_locked_and_changed(databases: Databa
         return rows.values_list("sizes")
 
     assert databases.same(change, Post).value == [[[2, 1]], [[1, 2]]]
+
+
+class Series(Model):
+    blobs = ArrayField(models.BinaryField())
+    prices = ArrayField(models.DecimalField(max_digits=5, decimal_places=2))
+    days = ArrayField(models.DateField())
+
+
+def test_collected_arrays_keep_the_type_of_their_elements(databases: Databases) -> None:
+    def collected() -> Any:
+        Series.objects.create(blobs=[b"\0\xff"], prices=[Decimal("1.5")], days=[date(2024, 2, 29)])
+        return Series.objects.aggregate(
+            **{f"all_{each}": aggregates.ArrayAgg(each) for each in ("blobs", "prices", "days")}
+        )
+
+    assert databases.same(collected, Series).value["all_blobs"] == [[b"\0\xff"]]

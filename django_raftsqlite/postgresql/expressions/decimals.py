@@ -23,7 +23,7 @@ from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, is_customized, translates
 from . import types
 from .float4 import is_real
-from .sql import Rewritten, Writer, argument, call, fill, ordinary, over
+from .sql import Rewritten, Writer, argument, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
@@ -313,6 +313,8 @@ def _exact_constant(node: Any, _compiler: Any) -> Sql:
 
 
 def _exact_operator(node: Any, compiler: Any) -> Sql:
+    if node.connector not in _OPERATORS:
+        raise refusal(f"the operator {node.connector} on decimals", "PostgreSQL lacks it too. Cast to an integer.")
     return call(f"pg1_decimal_{_OPERATORS[node.connector]}", exact(node.lhs, compiler), exact(node.rhs, compiler))
 
 
