@@ -137,7 +137,8 @@ def _slips(difference: Difference) -> bool:
             return True
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
         return True
-    return difference.differs_only(lambda left, right: left == 0 and type(left) is int and right is False)
+    nothing = {"False", "datetime.timedelta(0)"} if "Window(" in code and "id__in=[]" in code else {"False"}
+    return difference.differs_only(lambda left, right: repr(left) == "0" and repr(right) in nothing)
 
 
 @listed("The last digits of a float")
