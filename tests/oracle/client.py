@@ -39,6 +39,7 @@ class Imitation(Enum):
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
+    KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
     SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
 
 
@@ -161,6 +162,8 @@ class Client:
         if Imitation.SUBQUERY_LOCKS_NOTHING in self._imitations and not sql.startswith("SELECT"):
             sql = re.sub(r" FOR (NO KEY )?UPDATE[A-Z ]*", "", sql)
         run = partial(execute, sql, parameters, *more)
+        if Imitation.KEPT_KEY_IS_NOT_CHECKED in self._imitations and _keeps_its_product(sql, parameters):
+            run = partial(_without_key_checks, run)
         retries = Imitation.AUTOCOMMIT_RETRIES in self._imitations and connection.get_autocommit()
         while True:
             try:
@@ -202,6 +205,23 @@ class Client:
         self._take_messages()
         answers, self._answers = self._answers, []
         return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
+
+
+def _keeps_its_product(sql: str, parameters: Any) -> bool:
+    """Return whether a statement in a transaction updates orders without changing their foreign key."""
+    if connection.get_autocommit() or not sql.startswith('UPDATE "oracle_order" '):
+        return False
+    if not sql.startswith('UPDATE "oracle_order" SET "product_id" = %s WHERE'):
+        return "product_id" not in sql.partition(" WHERE ")[0]
+    moved = "SELECT 1 FROM oracle_order WHERE product_id <> %s AND id = %s"
+    return not connection.connection.execute(moved, parameters).fetchall()
+
+
+def _without_key_checks(run: Callable[[], Any]) -> Any:
+    connection.connection.execute("SET LOCAL session_replication_role = replica")
+    result = run()  # after an error, the rollback restores the setting
+    connection.connection.execute("SET LOCAL session_replication_role = origin")
+    return result
 
 
 def _kind(error: Error) -> str:
