@@ -126,6 +126,12 @@ def _equal_decimals(difference: Difference) -> bool:
     )
 
 
+def _same_in_a_wider_type(left: Any, right: Any) -> bool:
+    without_additions = str(right).removesuffix("+00:00")
+    as_moment = str(left) in {without_additions, without_additions.removesuffix(" 00:00:00")}
+    return as_moment or (type(left) is not type(right) and left == right)
+
+
 @listed("Slips in Django's SQL for PostgreSQL")
 def _slips(difference: Difference) -> bool:
     """Django writes the day of the week as `EXTRACT(...) + 1` without parentheses, casts the values of bulk_update(),
@@ -136,6 +142,9 @@ def _slips(difference: Difference) -> bool:
         if re.search(rf"[-*/%] {day}|{day} [*/%]", code):
             return True
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
+        return True
+    drops_a_part = re.search(r"Case\(|union\(", code) and re.search(r"id__in=\[\]|none\(\)", code)
+    if drops_a_part and difference.differs_only(_same_in_a_wider_type):
         return True
     nothing = {"False", "datetime.timedelta(0)"} if "Window(" in code and "id__in=[]" in code else {"False"}
     return difference.differs_only(lambda left, right: repr(left) == "0" and repr(right) in nothing)

@@ -316,3 +316,17 @@ def test_an_overflow_in_an_aggregate_is_a_data_error(databases: Databases, sprea
 def test_a_bitwise_operator_on_decimals_is_refused(databases: Databases) -> None:
     found = here(databases, lambda: each(rows(n=[1]), fn.Cast(F("price").bitor(1), models.TextField())))
     assert isinstance(found.error, NotSupportedError) and "operator | on decimals" in str(found.error)
+
+
+def test_the_text_of_a_decimal_compares_as_text(databases: Databases) -> None:
+    def answers() -> Any:
+        found = rows(price=[D("9.50"), D("10.00")], wide=[None, None])
+        chosen = fn.Cast(fn.NullIf(F("price") / 2, D(1)), models.TextField())
+        total = fn.Cast(Sum("price", distinct=True), models.TextField())
+        return [
+            found.annotate(x=each).filter(x__gt=least).values_list("id")
+            for each in (chosen, total)
+            for least in ("10", "2", "a")
+        ]
+
+    assert databases.same(answers, Entry).error is None

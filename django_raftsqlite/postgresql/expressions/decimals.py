@@ -235,7 +235,13 @@ def _in_python(node: Any, compiler: Any) -> Sql:
     value = argument(node.source_expressions[0], compiler, exact)
     if node.distinct:
         value = fill("DISTINCT {0} COLLATE pg1_decimal", value)
-    return _filtered(call(f"pg1_decimal_{node.function.lower()}", value), _condition(node, compiler))
+    found = _filtered(call(f"pg1_decimal_{node.function.lower()}", value), _condition(node, compiler))
+    return _without_collation(found) if node.distinct else found
+
+
+def _without_collation(sql: Sql) -> Sql:
+    """Keep the collation of an argument from applying to the expressions around the call, as SQLite would let it."""
+    return fill("({0} COLLATE BINARY)", sql)
 
 
 def _exact_aggregate(node: Any, compiler: Any) -> Sql:
@@ -269,7 +275,7 @@ def _exact_choice(node: Any, compiler: Any) -> Sql:
     if isinstance(node, functions.Greatest | functions.Least | functions.NullIf):
         parts = [argument(each, compiler, exact_text) for each in node.source_expressions]
         if isinstance(node, functions.NullIf):
-            return fill("nullif({0} COLLATE pg1_decimal, {1})", *parts)
+            return _without_collation(fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
         return call("pg1_decimal_extreme", (str(int(isinstance(node, functions.Greatest))), []), *parts)
     found: Sql = types.with_branches(node, lambda each: Rewritten(each, exact)).as_sql(compiler, compiler.connection)
     return found
