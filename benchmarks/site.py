@@ -36,7 +36,7 @@ from .visitors import MIXES
 
 CONTENDERS = (POSTGRESQL, *OPTIONS)
 RACES = {
-    ("browse", "shop", "rush", "alone"): (POSTGRESQL, "postgresql-like", "local", "request", "leader"),
+    ("browse", "shop", "rush", "alone"): (POSTGRESQL, "postgresql-like", "current", "local", "request", "leader"),
     ("waiting", "locked"): (POSTGRESQL, "postgresql-like", "local", "concurrent", "read-committed"),
 }
 """The contenders in each group of mixes, unless the command line names others."""
