@@ -358,3 +358,15 @@ def test_nowait_gives_up_after_timeout_if_another_transaction_keeps_the_write_le
         visit = cluster.do(cluster.third, atomic(cluster, f"SELECT balance FROM account {FOR_UPDATE_NOWAIT}"))
         assert isinstance(visit.result, LeaseTimeout) and 0.9 < visit.seconds < 1.5
         assert re.match(r"database is locked \(NOWAIT\).*UPDATE account", str(visit.result))
+
+
+def test_an_insert_keeps_its_own_primary_key_while_it_waits_for_the_row_that_it_refers_to():
+    table = "CREATE TABLE voucher (code TEXT PRIMARY KEY, owner REFERENCES account DEFERRABLE INITIALLY DEFERRED)"
+    insert = "INSERT INTO voucher VALUES ('a', {}) ON CONFLICT DO UPDATE SET code = code RETURNING owner"
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, table))
+        holder = hold(cluster, cluster.second, LOCK_FIRST, 1.0)
+        waiter = cluster.begin(cluster.third, alone(insert.format(0)))
+        cluster.let_pass(0.3)
+        later = cluster.begin(cluster.first, alone(insert.format(1)))
+        assert results(cluster, holder, waiter, later)[1:] == [[0], [0]]

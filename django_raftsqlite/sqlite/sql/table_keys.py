@@ -52,6 +52,11 @@ class TableKeys:
     has_triggers: bool
     ignores_collisions: bool
 
+    @property
+    def is_named_by_rowid(self) -> bool:
+        """Whether the key that names a row is its rowid, which SQLite can assign."""
+        return self.automatic is not None or self.identity.expressions == ["_rowid_"]
+
     def identify(self, row: Sequence[Any]) -> Row:
         """Return the values that name a row."""
         return self.pick(row, self.identity.expressions)

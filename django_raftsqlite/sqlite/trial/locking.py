@@ -113,7 +113,9 @@ class Locking:
             self._acquire(locks, new)
             if references := [each for each in touched.references() if self._blockers(each.parent)]:
                 self._references += references
-                self._referring += [lock for lock in locks if lock not in new]
+                # The statement will run again, and may then get other rowids.
+                numbered = new.intersection(row.lock for row in touched.rows if row.table.is_named_by_rowid)
+                self._referring += [lock for lock in locks if lock not in numbered]
             if _may_skip_rows(statement.sql, self._keys_of(target)):
                 self._wait_for_colliding(statement, set(locks))
         if takes_locks:
