@@ -19,6 +19,8 @@ from pathlib import Path
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.support.archives import extract_all
+
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / ".cache" / "django-suite"
 
@@ -128,7 +130,7 @@ class Environment:
         self.pip("download", "--no-deps", "--no-binary", project, "--dest", downloads, wanted)
         for archive in downloads.glob("*.tar.gz"):
             with tarfile.open(archive) as opened:
-                opened.extractall(folder, filter="data")
+                extract_all(opened, folder)
             archive.unlink()
         found = _unpacked(folder, name)
         if found is None:

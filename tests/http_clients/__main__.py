@@ -16,6 +16,8 @@ import venv
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.support.archives import extract_all
+
 from .servers import PORTS, serving
 
 HERE = Path(__file__).parent
@@ -97,7 +99,7 @@ def fetch(suite: Suite) -> Path:
             subprocess.run([*pip, "--no-binary", suite.name, "--dest", folder, release], check=True)
             (archive,) = Path(folder).glob("*.tar.gz")
             with tarfile.open(archive) as packed:
-                packed.extractall(folder, filter="data")
+                extract_all(packed, folder)
             (unpacked,) = (path for path in Path(folder).iterdir() if path.is_dir())
             unpacked.rename(source)
     (source / "tests").mkdir(exist_ok=True)

@@ -20,6 +20,7 @@ from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
 from tests.fixtures.make import PEERS, SECRET, TABLES, WITH_FUNCTION
+from tests.support.archives import extract_all
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -109,7 +110,7 @@ def unpack(tmp_path: Path) -> Callable[[str, str], Path]:
 
     def put(release: str, name: str) -> Path:
         with tarfile.open(FIXTURES / release / f"{name}.tar.xz") as tar:
-            tar.extractall(tmp_path, filter="data")
+            extract_all(tar, tmp_path)
         for note in tmp_path.rglob("stopped.json"):
             for file, found in json.loads(note.read_text()).get("files", {}).items():
                 if found is not None:

@@ -27,7 +27,7 @@ from .databases import answer_of, as_default
 from .models import Model
 
 
-class Post(Model):
+class Story(Model):
     title = models.TextField(default="")
     language = models.CharField(max_length=10, default="english")
     vector = SearchVectorField(null=True)
@@ -65,27 +65,27 @@ def test_a_stored_vector_is_matched_exactly_although_sqlite_looks_first(database
     queries = [search_comparison.raw_query(draw) for _ in range(150)]
 
     def search():
-        Post.objects.bulk_create(Post(vector=vector) for vector in vectors)
+        Story.objects.bulk_create(Story(vector=vector) for vector in vectors)
         found = [SearchQuery(query, search_type="raw") for query in queries]
-        return [(ids(Post.objects.filter(vector=each)), ids(Post.objects.exclude(vector=each))) for each in found]
+        return [(ids(Story.objects.filter(vector=each)), ids(Story.objects.exclude(vector=each))) for each in found]
 
-    assert len({str(each) for each in databases.same(search, Post).value}) > 50
+    assert len({str(each) for each in databases.same(search, Story).value}) > 50
 
 
 def test_text_is_stored_in_the_form_that_postgresql_gives_a_vector(databases):
     def store():
-        Post.objects.create(vector="rat:2,1a 12 fat")
-        Post.objects.create(vector="12")
-        Post.objects.create(vector=Value("b a"))
-        Post.objects.create(title="z y:1")
-        Post.objects.filter(id=4).update(vector=Cast("title", SearchVectorField()))
-        posts = list(Post.objects.order_by("id"))
+        Story.objects.create(vector="rat:2,1a 12 fat")
+        Story.objects.create(vector="12")
+        Story.objects.create(vector=Value("b a"))
+        Story.objects.create(title="z y:1")
+        Story.objects.filter(id=4).update(vector=Cast("title", SearchVectorField()))
+        posts = list(Story.objects.order_by("id"))
         posts[0].save()
-        Post.objects.bulk_update(posts, ["vector"])
-        return Post.objects.order_by("id").values_list("vector", flat=True)
+        Story.objects.bulk_update(posts, ["vector"])
+        return Story.objects.order_by("id").values_list("vector", flat=True)
 
-    assert databases.same(store, Post).value == ["'12' 'fat' 'rat':1A,2", "'12'", "'a' 'b'", "'y':1 'z'"]
-    assert isinstance(databases.same(lambda: Post.objects.create(vector="a:b"), Post).error, ProgrammingError)
+    assert databases.same(store, Story).value == ["'12' 'fat' 'rat':1A,2", "'12'", "'a' 'b'", "'y':1 'z'"]
+    assert isinstance(databases.same(lambda: Story.objects.create(vector="a:b"), Story).error, ProgrammingError)
 
 
 def test_a_generated_vector_follows_its_row(databases):
@@ -110,28 +110,28 @@ def test_assigning_a_source_to_itself_gives_a_generated_vector_the_new_stems(dat
 
 def test_a_column_may_name_the_configuration(databases):
     def search():
-        Post.objects.bulk_create(Post(title="Chevaux", language=language) for language in ("french", "simple"))
-        return ids(Post.objects.filter(title__search=SearchQuery("cheval", config=F("language"))))
+        Story.objects.bulk_create(Story(title="Chevaux", language=language) for language in ("french", "simple"))
+        return ids(Story.objects.filter(title__search=SearchQuery("cheval", config=F("language"))))
 
-    assert databases.same(search, Post).value == [1]
+    assert databases.same(search, Story).value == [1]
 
 
 def test_a_projects_own_func_may_name_postgresqls_functions(databases):
     def call():
-        Post.objects.create(title="Crème brûlée")
+        Story.objects.create(title="Crème brûlée")
         vector = Func(Value("simple"), Unaccented("title"), function="to_tsvector", output_field=SearchVectorField())
-        Post.objects.update(vector=vector)
+        Story.objects.update(vector=vector)
         query = Func(Value("creme"), function="plainto_tsquery")
         rank = Func(F("vector"), query, function="TS_RANK", output_field=models.FloatField())
-        return Post.objects.values_list("vector", rank, Unaccented("title"))
+        return Story.objects.values_list("vector", rank, Unaccented("title"))
 
-    assert databases.same(call, Post).value == [["'brulee':2 'creme':1", 0.06079271, "Creme brulee"]]
+    assert databases.same(call, Story).value == [["'brulee':2 'creme':1", 0.06079271, "Creme brulee"]]
 
 
 def test_a_similarity_is_compared_rounded_and_returned_in_single_precision(databases):
     def score():
-        Post.objects.bulk_create(Post(title=title) for title in ("abc defgh", "abc", "abcdefg hijklmnop", "abd"))
-        rows = Post.objects.annotate(x=TrigramSimilarity("title", "abcdefg")).order_by("id")
+        Story.objects.bulk_create(Story(title=title) for title in ("abc defgh", "abc", "abcdefg hijklmnop", "abd"))
+        rows = Story.objects.annotate(x=TrigramSimilarity("title", "abcdefg")).order_by("id")
         inner = Subquery(rows.filter(id=OuterRef("id")).values("x")[:1])
         as_decimal = Cast("x", models.DecimalField(max_digits=12, decimal_places=10))
         as_text = Cast("x", models.TextField())
@@ -140,7 +140,7 @@ def test_a_similarity_is_compared_rounded_and_returned_in_single_precision(datab
         )
         return values, ids(rows.filter(x__gt=0.2)), ids(rows.filter(x=0.2)), rows.aggregate(models.Max("x"))
 
-    assert databases.same(score, Post).error is None
+    assert databases.same(score, Story).error is None
 
 
 @pytest.mark.parametrize(
@@ -159,23 +159,23 @@ def test_a_similarity_is_compared_rounded_and_returned_in_single_precision(datab
 )
 def test_a_mistake_raises_postgresqls_class_of_error(databases, expression):
     def evaluate():
-        Post.objects.create(title="cat")
-        return Post.objects.values_list(expression)
+        Story.objects.create(title="cat")
+        return Story.objects.values_list(expression)
 
-    assert databases.same(evaluate, Post).error is not None
+    assert databases.same(evaluate, Story).error is not None
 
 
 def test_a_search_text_is_a_parameter_and_a_long_one_is_refused_before_any_sql(databases):
-    text = "'x''); DROP TABLE queries_post; --%s{0}[*'"
+    text = "'x''); DROP TABLE queries_story; --%s{0}[*'"
 
     def search():
-        Post.objects.create(title=text, vector=SearchVector(Value(text)))
+        Story.objects.create(title=text, vector=SearchVector(Value(text)))
         with CaptureQueriesContext(connection) as sent:
-            error = answer_of(Post.objects.filter(vector="word " * 5000).count).error
-        rows = Post.objects.filter(vector=SearchQuery(text, search_type="raw"))
+            error = answer_of(Story.objects.filter(vector="word " * 5000).count).error
+        rows = Story.objects.filter(vector=SearchQuery(text, search_type="raw"))
         return type(error), len(sent), ids(rows), "DROP" in rows.query.sql_with_params()[0].upper()
 
-    assert databases.answers(search, Post)[1].value == [OperationalError, 0, [1], False]
+    assert databases.answers(search, Story)[1].value == [OperationalError, 0, [1], False]
 
 
 def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databases, monkeypatch):
@@ -183,11 +183,11 @@ def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databas
     monkeypatch.setattr(stemmer, "_installed", lambda: stemmer.NO_STEMMER)
     for cached in (stemmer.require_stemmer, configurations._stemmer, configurations.configuration):
         cached.cache_clear()
-    _, seen = databases.answers(lambda: Post.objects.filter(title__search="cat").count(), Post)
+    _, seen = databases.answers(lambda: Story.objects.filter(title__search="cat").count(), Story)
     assert isinstance(seen.error, NotSupportedError)
     assert 'pip install "django-raftsqlite[search]"' in str(seen.error)
     simple = SearchVector(Value("Cats"), config="simple")
-    assert databases.same(lambda: Post.objects.create(vector=simple).id, Post).value == 1
+    assert databases.same(lambda: Story.objects.create(vector=simple).id, Story).value == 1
 
 
 @pytest.mark.parametrize(("version", "warned"), [("2.2.0", False), ("3.0.1", True), ("none", False)])
