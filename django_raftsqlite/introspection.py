@@ -34,7 +34,7 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
     def _get_column_collations(self, cursor: Any, table_name: str) -> Any:
         try:
             return super()._get_column_collations(cursor, table_name)  # type: ignore[misc]  # the same
-        except SQLParseError:
+        except (SQLParseError, IndexError):  # Django also splits the columns at the commas of a function's arguments
             cursor.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = %s", [table_name])
             columns = [[token for _, token in outer_tokens(each)] for each in definitions(cursor.fetchone()[0])]
             return {each[0].name: b.text for each in columns for a, b in pairwise(each) if a.text == "COLLATE"}

@@ -10,6 +10,7 @@ from functools import cache, cached_property, lru_cache
 from importlib import import_module
 from typing import Any
 
+import django
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, ProgrammingError
 from django.db.models.constants import OnConflict
@@ -29,6 +30,9 @@ from .expressions.sql import fill, ordinary
 from .translations import Translation, is_customized, translations_of
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
+
+_Parameters: Any = tuple if django.VERSION >= (6, 0) else list
+"""The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 
 
 @lru_cache(maxsize=4096)
@@ -59,7 +63,7 @@ class Translating(django_compiler.SQLCompiler):
         if translations and not is_customized(node):
             for translation in translations:
                 if (found := translation(node, self)) is not None:
-                    return found[0], list(found[1])
+                    return found[0], _Parameters(found[1])
         return search.plain_call(node, self) or super().compile(node)
 
 

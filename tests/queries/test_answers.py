@@ -330,3 +330,17 @@ def test_the_text_of_a_decimal_compares_as_text(databases: Databases) -> None:
         ]
 
     assert databases.same(answers, Entry).error is None
+
+
+def test_a_table_with_computed_arithmetic_can_be_inspected(databases: Databases) -> None:
+    plain = models.IntegerField
+    computed = models.GeneratedField(expression=F("n") + 1, output_field=plain(), db_persist=True)
+    model = model_of({"n": plain(), "next": computed})
+
+    def names() -> Any:
+        with connection.cursor() as cursor:
+            return [
+                each.name for each in connection.introspection.get_table_description(cursor, model._meta.db_table)
+            ]
+
+    assert sorted(databases.same(names, model).value) == ["id", "n", "next"]
