@@ -61,7 +61,8 @@ def test_three_members_stay_equal(tmp_path: Path) -> None:
     other, compiled = other_python(), tmp_path / "compiled"
     # The other Python shares this environment's packages, except the compiled ones.
     pins = [f"{name}=={version(name)}" for name in ("apsw", "msgpack")]
-    run(sys.executable, "-m", "pip", "--python", other.path, "install", "--no-compile", "--target", compiled, *pins)
+    wheels = ["--python-version", other.name, "--only-binary", ":all:", "--no-deps"]
+    run(sys.executable, "-m", "pip", "install", *wheels, "--no-compile", "--target", compiled, *pins)
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
 
     def django(member: int, *words: str, apps: tuple[str, ...] = ()) -> dict[str, object]:
