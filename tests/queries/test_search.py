@@ -155,7 +155,6 @@ def test_a_similarity_is_compared_rounded_and_returned_in_single_precision(datab
         SearchHeadline("title", "cat", max_words=10),
         SearchVector("title", config=F("title")),
     ],
-    ids=str,
 )
 def test_a_mistake_raises_postgresqls_class_of_error(databases, expression):
     def evaluate():
