@@ -31,13 +31,12 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
         except SQLParseError:
             return parse(f"CREATE TABLE t ({','.join(map(_without_expression, definitions(sql)))})", columns)
 
-    def _get_column_collations(self, cursor: Any, table_name: str) -> Any:
-        try:
-            return super()._get_column_collations(cursor, table_name)  # type: ignore[misc]  # the same
-        except (SQLParseError, IndexError):  # Django also splits the columns at the commas of a function's arguments
-            cursor.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = %s", [table_name])
-            columns = [[token for _, token in outer_tokens(each)] for each in definitions(cursor.fetchone()[0])]
-            return {each[0].name: b.text for each in columns for a, b in pairwise(each) if a.text == "COLLATE"}
+    def _get_column_collations(self, cursor: Any, table_name: str) -> dict[str, str]:
+        # Django also takes the arguments of a function in a generated column for columns.
+        cursor.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND rootpage AND name = %s", [table_name])
+        parts = [part for (sql,) in cursor.fetchall() for part in definitions(sql)]
+        columns = [[token for _, token in outer_tokens(part)] for part in parts]
+        return {each[0].name: b.text for each in columns for a, b in pairwise(each) if a.text.upper() == "COLLATE"}
 
 
 def _without_expression(definition: str) -> str:

@@ -344,3 +344,16 @@ def test_a_table_with_computed_arithmetic_can_be_inspected(databases: Databases)
             ]
 
     assert sorted(databases.same(names, model).value) == ["id", "n", "next"]
+
+
+def test_the_collation_of_a_column_is_not_read_from_another_columns_expression(databases: Databases) -> None:
+    with as_default(databases.here), connection.cursor() as cursor:
+        cursor.execute(
+            'CREATE TABLE collated ("a" text COLLATE NOCASE, "b" text, '
+            """"c" text AS (coalesce("a", "b" COLLATE RTRIM , '')))"""
+        )
+        try:
+            found = connection.introspection.get_table_description(cursor, "collated")
+        finally:
+            cursor.execute("DROP TABLE collated")
+    assert {each.name: each.collation for each in found} == {"a": "NOCASE", "b": None, "c": None}
