@@ -18,7 +18,7 @@ from ..functions import json as jsonb
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
 from .json import bound, constant, document, is_cheap, joined, located
-from .sql import Rewritten, call, fill, ordinary, refusal
+from .sql import NO_COLLATION, Rewritten, call, fill, ordinary, refusal
 
 _OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
 _MOST_SPELLINGS = 64
@@ -214,7 +214,7 @@ def _choice(node: Any, compiler: Any) -> Sql | None:
         return None
     node = with_sources(node, [collated(each, field) for each in node.source_expressions])
     node.output_field = TextField()
-    return fill("({0} COLLATE BINARY)", compiler.compile(node))
+    return fill(NO_COLLATION, compiler.compile(node))
 
 
 class GroupingByValue:

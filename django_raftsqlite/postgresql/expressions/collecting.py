@@ -17,7 +17,7 @@ from ..translations import Sql, translates
 from .by_value import collated
 from .containers import element
 from .json import to_json
-from .sql import Rewritten, argument, fill, refusal
+from .sql import NO_COLLATION, Rewritten, argument, fill, refusal
 
 _FUNCTIONS: Final = {"ARRAY_AGG", "JSONB_AGG", "STRING_AGG", "BOOL_AND", "BOOL_OR", "BIT_AND", "BIT_OR", "BIT_XOR"}
 _NOTHING: Final[Sql] = ("", [])
@@ -45,7 +45,7 @@ def _parts(node: Any, name: str, compiler: Any) -> tuple[str, Sql, str, Sql]:
     source = node.source_expressions[0]
     field = field_of(source)
     if name in {"MIN", "MAX"}:
-        return name, compiler.compile(collated(source, field)), "({0} COLLATE BINARY)", _NOTHING
+        return name, compiler.compile(collated(source, field)), NO_COLLATION, _NOTHING
     if name == "JSONB_AGG":
         return "json_group_array", to_json(source, compiler), "nullif({0}, '[]')", _NOTHING
     if name == "ARRAY_AGG":
@@ -81,7 +81,7 @@ def _compile(node: Any, name: str, compiler: Any, window: Any = None) -> Sql:
         raise refusal(f"{name} with a filter in a frame that begins after the current row", "Filter in Python.")
     if node.distinct and is_json(field_of(source)):
         arguments = fill("{0} COLLATE pg1_json", arguments)
-        conversion = f"({conversion} COLLATE BINARY)"
+        conversion = NO_COLLATION.format(conversion)
     if order is None and node.distinct:  # PostgreSQL finds the distinct values by sorting
         order = OrderByList(OrderBy(source))
     call = fill(

@@ -23,7 +23,7 @@ from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, is_customized, translates
 from . import types
 from .float4 import is_real
-from .sql import Rewritten, Writer, argument, call, fill, ordinary, over, refusal
+from .sql import NO_COLLATION, Rewritten, Writer, argument, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
@@ -236,12 +236,7 @@ def _in_python(node: Any, compiler: Any) -> Sql:
     if node.distinct:
         value = fill("DISTINCT {0} COLLATE pg1_decimal", value)
     found = _filtered(call(f"pg1_decimal_{node.function.lower()}", value), _condition(node, compiler))
-    return _without_collation(found) if node.distinct else found
-
-
-def _without_collation(sql: Sql) -> Sql:
-    """Keep the collation of an argument from applying to the expressions around the call, as SQLite would let it."""
-    return fill("({0} COLLATE BINARY)", sql)
+    return fill(NO_COLLATION, found) if node.distinct else found
 
 
 def _exact_aggregate(node: Any, compiler: Any) -> Sql:
@@ -275,7 +270,7 @@ def _exact_choice(node: Any, compiler: Any) -> Sql:
     if isinstance(node, functions.Greatest | functions.Least | functions.NullIf):
         parts = [argument(each, compiler, exact_text) for each in node.source_expressions]
         if isinstance(node, functions.NullIf):
-            return _without_collation(fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
+            return fill(NO_COLLATION, fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
         return call("pg1_decimal_extreme", (str(int(isinstance(node, functions.Greatest))), []), *parts)
     found: Sql = types.with_branches(node, lambda each: Rewritten(each, exact)).as_sql(compiler, compiler.connection)
     return found

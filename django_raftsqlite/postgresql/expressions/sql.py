@@ -17,6 +17,9 @@ from .types import declared_field
 Writer = Callable[[Any, Any], Sql]
 """A function that returns the SQL of a node, given the node and a compiler."""
 
+NO_COLLATION: Final = "({0} COLLATE BINARY)"
+"""A template that keeps the collation of a call's argument from applying to the expressions around the call."""
+
 _SKIP_NULL: Any = (models.Avg, models.Count, models.Max, models.Min, models.Sum, models.StdDev, models.Variance)
 _MAX_REPEATED: Final = 400
 """The most characters of SQL that may be written twice. The limit keeps nested expressions from doubling forever."""
