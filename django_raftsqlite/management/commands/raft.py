@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from typing import Any, Protocol
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, DjangoHelpFormatter
 from django.db import DEFAULT_DB_ALIAS
 
@@ -126,4 +127,9 @@ class Command(BaseCommand):
     def handle(self, *_args: Any, verb: str | None, **options: Any) -> None:
         if verb is None:
             raise CommandError(f"write a verb.\n\n{self._overview}", returncode=2)
-        VERBS[verb].run(Context(self, options.get("database") or DEFAULT_DB_ALIAS, options))
+        try:
+            VERBS[verb].run(Context(self, options.get("database") or DEFAULT_DB_ALIAS, options))
+        except ImproperlyConfigured as error:
+            if not self._called_from_command_line:  # type: ignore[attr-defined]  # a program may catch it
+                raise
+            raise CommandError(str(error)) from error

@@ -26,6 +26,7 @@ from django_raftsqlite.management import context
 from django_raftsqlite.management.commands import runcluster
 from django_raftsqlite.management.text import at_work, render
 from django_raftsqlite.status import has_leader
+from django_raftsqlite.storage import GroupStorage
 from tests.support.printing import Printing
 
 pytestmark = pytest.mark.slow
@@ -92,6 +93,16 @@ def test_a_verb_refuses_an_unknown_database_at_once(verb: str) -> None:
     with pytest.raises(CommandError, match="there is no database 'nope'") as caught:
         shown(*verb.split(), "--database", "nope")
     assert caught.value.returncode == 1
+
+
+def test_a_wrong_setting_is_one_line_on_the_command_line(capsys, monkeypatch) -> None:
+    monkeypatch.setattr(f"{VERBS}.restore.run", lambda _: GroupStorage(database="nope").store)
+    with pytest.raises(SystemExit, match="1"):
+        execute_from_command_line(["manage.py", "raft", "restore"])
+    [line] = capsys.readouterr().err.splitlines()
+    assert line.startswith("CommandError: STORAGES: GroupStorage needs the django_raftsqlite database 'nope'.")
+    with pytest.raises(ImproperlyConfigured):
+        shown("restore")
 
 
 class VerifyingNode(FakeNode):
