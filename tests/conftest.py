@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,6 +49,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             own = item.get_closest_marker("timeout")
             seconds = own.args[0] if own else float(config.getini("timeout") if usual is None else usual)
             item.add_marker(pytest.mark.timeout(deadlines.scaled(seconds)), append=False)
+
+
+def pytest_collection_finish() -> None:
+    """Let later garbage collections skip the modules and tests. Each run of the simulation ends with one."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

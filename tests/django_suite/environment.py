@@ -10,6 +10,7 @@ import hashlib
 import re
 import shutil
 import subprocess
+import sys
 import tarfile
 import tomllib
 from collections.abc import Iterable
@@ -59,8 +60,8 @@ def default_python(django: str) -> tuple[int, int]:
 def find_interpreter(wanted: str | None, django: str) -> Interpreter:
     """Return the Python of version ``wanted`` ("3.12"), or else one that suits ``django``. Raise NoInterpreter.
 
-    The search covers PATH and pyenv's folder. Each candidate is run, because pyenv also has shims for inactive
-    versions.
+    The search covers the running Python, PATH and pyenv's folder. Each candidate is run, because pyenv also has
+    shims for inactive versions.
     """
     if wanted:
         versions = [tuple(map(int, wanted.split(".")))[:2]]
@@ -69,7 +70,7 @@ def find_interpreter(wanted: str | None, django: str) -> Interpreter:
         versions = [(major, minor) for minor in range(least, 15)]
     for version in versions:
         name = ".".join(map(str, version))
-        candidates: list[str | Path | None] = [shutil.which(f"python{name}"), shutil.which("python3")]
+        candidates: list[str | Path | None] = [sys.executable, shutil.which(f"python{name}"), shutil.which("python3")]
         candidates += sorted(Path.home().glob(f".pyenv/versions/{name}*/bin/python3"))
         for candidate in candidates:
             if candidate and _version(Path(candidate)) == version:
@@ -150,7 +151,7 @@ class Environment:
         told = "\n".join([*wanted, text])
         if not stamp.exists() or stamp.read_text() != told:
             constraints.write_text(text)
-            self.pip("install", "--constraint", constraints, *wanted)
+            self.pip("install", "--no-compile", "--constraint", constraints, *wanted)  # most is never imported
             stamp.write_text(told)
 
     def install_package(self) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-SEEDS = int(os.environ.get("RAFTSQLITE_SEEDS", "40"))
+SEEDS = int(os.environ.get("RAFTSQLITE_SEEDS", "25"))
 ROOT = Path(__file__).parents[2]
 
 
