@@ -154,9 +154,11 @@ def site(tmp_path: Path, debian: Path) -> Iterator[DebianSite]:
 
 def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianSite) -> None:
     site.version = "==0.3.0"
-    site.follow_the_tutorial()
-    for release in ("django-raftsqlite==0.4.0", "--upgrade django-raftsqlite"):
+    current = 'DATABASES["default"]["OPTIONS"] = {"reads": "current"}'
+    site.follow_the_tutorial(without=current)
+    for release, setting in (("django-raftsqlite==0.4.0", ""), ("--upgrade django-raftsqlite", current)):
         with requests_succeed(site, f"the folder of 0.3.0, with {release}"):
+            site.type(f"echo '{setting}' >>shop/settings.py")
             site.type(f"venv/bin/pip install {release}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")
     with requests_succeed(site, "the new folder"):
         site.type(f"cp -a machines ../old; venv/bin/python manage.py raft init {' '.join(site.machines)}")
