@@ -90,7 +90,8 @@ def test_no_miss_after_an_invalidation_stores_the_old_row(site: Site) -> None:
 def test_a_machine_whose_site_lags_stores_nothing(site: Site) -> None:
     first, _, last = site.machines
     first("sql('UPDATE price SET cents = -1'), cache.delete('price'), price()")
-    wait_until("the last machine has the price", sees(last, "cache.get('price')", -1))
+    both = "cache.get('price'), sql('SELECT * FROM price')"  # the two clusters replicate independently
+    wait_until("the last machine has the price", sees(last, both, (-1, [(-1,)])))
     site.sidecar.process.send_signal(signal.SIGSTOP)
     try:
         update = "sql('UPDATE price SET cents = -2'), cache.delete('price')"
