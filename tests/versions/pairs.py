@@ -68,6 +68,7 @@ def run_tests(pair: Pair, arguments: Sequence[str], *, output: IO[str] | None = 
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     others = [line for line in own_dependencies() if Requirement(line).name != "apsw"]
     others.append("daphne")  # for the slow unit tests of Channels' live server
+    others += [each for each in extras["bench"] if each.startswith("psycopg")]  # some tests compare with PostgreSQL
     environment.install([f"apsw=={pair.apsw}", f"Django=={pair.django}", *others, *extras["test-quick"]])
     # Do not pass on the variables of an enclosing pytest run.
     variables = {key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "PYTEST_"))}
