@@ -6,21 +6,29 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..gateway import gateway
 from .backend import group_caches
-from .registry import process_cache
+from .registry import process_cache, wrapper_of
 from .statements import CLEAR_ALL_PASSING, SET_MARK
 
 
-def empty_caches(restored: str) -> list[str]:
-    """Empty every GroupCache after a restore of a database, and return their names in ``CACHES``.
+def caches_to_empty(restored: str) -> dict[str, str]:
+    """Return the alias of each GroupCache that a restore of a database outdates, by its name in ``CACHES``.
 
-    Sessions and locks stay. A restore of a cache's own database does not concern the other caches. Raises
-    django.db's exceptions.
+    A restore of a cache's own database does not concern the other caches. Raises ImproperlyConfigured.
     """
     locations = group_caches()
     if restored != DEFAULT_DB_ALIAS and restored in locations.values():
-        return []
+        return {}
+    return {name: wrapper_of(alias).alias for name, alias in locations.items() if alias != restored}
+
+
+def empty_caches(restored: str) -> list[str]:
+    """Empty the caches that a restore of a database has outdated, and return their names in ``CACHES``.
+
+    Sessions and locks stay. Raises django.db's exceptions.
+    """
+    locations = caches_to_empty(restored)
     emptied = set()
-    for alias in sorted(set(locations.values()) - {restored}):
+    for alias in sorted(set(locations.values())):
         with connections[alias].wrap_database_errors:
             mark = (SET_MARK, (restored, *gateway(restored).position()))
             if process_cache(alias).execute([(CLEAR_ALL_PASSING, ()), mark], marked=False) is not None:

@@ -94,6 +94,30 @@ def test_a_restore_waits_for_the_archive_or_refuses(tmp_path, kept):
         assert site("Order.objects.count()") == 2
 
 
+@pytest.mark.parametrize(
+    ("mistake", "named", "verbs"),
+    [
+        ("STORAGES['default']['OPTIONS']['database'] = 'nope'", "STORAGES.*'nope'", ["restore"]),
+        ("STORAGES['default']['OPTIONS']['max_bytes'] = '1 GB'", "STORAGES.*max_bytes", ["restore", "load"]),
+        ("CACHES['default']['LOCATION'] = 'nope'", "CACHES.*'nope'", ["restore", "load"]),
+    ],
+    ids=["the database of files", "an option of files", "the database of a cache"],
+)
+def test_a_wrong_setting_stops_a_restore_before_any_row_changes(tmp_path, kept, mistake, named, verbs):
+    with Site(tmp_path / "site", directory(kept)) as site:
+        site("migrate()")
+        site.raft("backup")
+        before = site("now()")
+        site.raft(f"restore --to {before} --into past.sqlite3")
+        site("Customer.objects.create(name='Anna')", "archived()")
+    lines = {"restore": f"restore --to {before} --yes", "load": "load past.sqlite3 --yes"}
+    with Site(tmp_path / "site", directory(kept), mistake) as site:
+        for verb in verbs:
+            with pytest.raises(AssertionError, match=f"ImproperlyConfigured: {named}"):
+                site.raft(lines[verb])
+            assert site("connection.cursor().execute('SELECT name FROM store_customer').fetchall()") == [["Anna"]]
+
+
 def test_a_row_comes_back_with_what_was_deleted_along_with_it(site):
     key = site("order('Anna', 'scan.pdf')")
     site(

@@ -24,7 +24,7 @@ from ...backups.progress import Progress
 from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...backups.taking import BackupFailed
 from ...backups.times import parse_moment
-from ...cache.restores import empty_caches
+from ...cache.restores import caches_to_empty, empty_caches
 from ...exceptions import Error
 from ...storage.history import group_storages
 from ..arguments import add_timeout
@@ -145,6 +145,10 @@ class Replacement(NamedTuple):
 
 def replace_contents(replacements: Sequence[Replacement]) -> None:
     """Replace the content of each cluster. Ask before the first is changed, if anything would be lost in any."""
+    # The settings are read first, so that a wrong one raises ImproperlyConfigured before anything is changed.
+    files = group_storages()
+    aliases = [each.cluster.alias for each in replacements]
+    cached = [alias for alias in aliases if alias not in files and caches_to_empty(alias)]
     precious = [each for each in replacements if not _is_safe(each.cluster)]
     if precious:
         _ask(precious)
@@ -155,7 +159,7 @@ def replace_contents(replacements: Sequence[Replacement]) -> None:
         each.begin()
         each.ready.restore(cluster.options["timeout"])
         cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
-        if cluster.alias in group_storages():
+        if cluster.alias not in cached:
             continue
         try:
             for name in empty_caches(cluster.alias):

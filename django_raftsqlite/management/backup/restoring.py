@@ -16,6 +16,8 @@ from ...backups.moments import NEWEST, Target, written
 from ...backups.ownership import record_source
 from ...backups.restoring import catch_up, from_fetched
 from ...exceptions import NotSupportedError
+from ...storage import GroupStorage
+from ...storage.database import check_alias
 from ...storage.history import group_storages
 from ..context import Context
 from . import uploads
@@ -49,6 +51,9 @@ def restore(context: Context, target: Target | None) -> None:
             cluster = states.cluster
             fetching = from_fetched(cluster.config, states.fetcher(moment), progress_for(cluster))
             ready, state = stack.enter_context(fetching)
+            if context.options["database"] is None:  # otherwise, the files are left as they are
+                for storage in _storages(context, states, state):
+                    check_alias(storage.database)
             states.tell_of_later(state)
             continue_ids(states, state, ready)
             replacements.append(Replacement(cluster, ready, state.what, partial(_record, states, state.base)))
@@ -137,10 +142,8 @@ def _record(states: States, base: Manifest) -> None:
 def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
     """Let the restored rows find their files, and return the aliases of the files that need nothing more."""
     done = set()
-    for storage in uploads.storages_of(step.states.cluster.alias):
+    for storage in _storages(context, step.states, state):
         files = context.of(storage.database)
-        if not is_site_wide(context) and not _has_same_uploads(step.states, state):
-            continue
         if context.options["database"] is not None:
             context.inform(_names_hint(files.alias, state.moment))
         elif step.target == NEWEST:
@@ -154,9 +157,11 @@ def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
     return done
 
 
-def _has_same_uploads(states: States, state: State) -> bool:
-    """Return whether the site's present files are those that the rows of a state refer to."""
-    return not states.owner.empty and state.base in states.owner.restorable(states.manifests)
+def _storages(context: Context, states: States, state: State) -> list[GroupStorage]:
+    """Return the storages whose present files are those that the rows of a state refer to."""
+    owner = states.owner
+    same = is_site_wide(context) or (not owner.empty and state.base in owner.restorable(states.manifests))
+    return uploads.storages_of(states.cluster.alias) if same else []
 
 
 def _names_hint(files: str, moment: datetime) -> str:
