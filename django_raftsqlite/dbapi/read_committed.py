@@ -100,11 +100,15 @@ class LockingTransaction(CooperativeTransaction):
         if isinstance(outcome, Result) and outcome.footprint is not None:
             step.locks, step.digest, _ = outcome.footprint
         super()._record_write(step, outcome)
+        if step.locks:
+            self._script.note_locks()
 
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
         super()._record_read(statement, outcome)
         if isinstance(outcome, Result) and outcome.footprint is not None:
             locks, _, checks = outcome.footprint
+            if locks and not (self._published and self._published.is_admitted):
+                self._script.note_locks()
             self._net.append(Step(statement, sent=False, locks=locks, pinned=checks))
 
     def _locks(self) -> list[RowLock] | None:

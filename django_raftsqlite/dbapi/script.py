@@ -149,12 +149,18 @@ class Script:
         self._bytes = 0
         self.failed = ""
         self._unrepeatable: tuple[str, str] | None = None
+        self._first_with_locks: Read | Step | None = None
 
     def read(self, statement: Statement) -> Read:
         """Append a read to the script, and return the new item, in which the caller then records the result."""
         read = Read(statement, keep=len(self._items) < KEPT_READS)
         self.add(read)
         return read
+
+    def note_locks(self) -> None:
+        """Record that the latest item has locked rows."""
+        if self._first_with_locks is None and self._items:
+            self._first_with_locks = self._items[-1]
 
     @property
     def repeatable(self) -> bool:
@@ -166,19 +172,24 @@ class Script:
         self._unrepeatable = self._unrepeatable or (sql, why)
 
     def check(self, session: WriteSession, *, reads: bool = True) -> None:
-        """Run the script again on ``session``, and compare the results. Without ``reads``, plain reads are skipped.
+        """Run the script again on ``session``, and compare the results. Without ``reads``, no read is compared.
+
+        Such reads are skipped, unless one has taken the script's first lock. That read runs again, because a
+        transaction without locks would have to queue behind those that wait for a whole table.
 
         Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable. The
         session may raise Moved, LeaseLost or HostLost.
         """
         if self._unrepeatable is not None:
             raise _conflict(*self._unrepeatable)
-        chosen = self._items if reads else [item for item in self._items if not _is_query(item)]
+        first = self._first_with_locks
+        chosen = self._items if reads else [item for item in self._items if item is first or not _is_query(item)]
+        ignored = first if not reads and isinstance(first, Read) else None
         for start in range(0, len(chosen), _TOGETHER):
             items = chosen[start : start + _TOGETHER]
             outcomes = session.repeat([item.statement for item in items])
             for place, item in enumerate(items):
-                if place >= len(outcomes) or not item.same(outcomes[place]):
+                if place >= len(outcomes) or not (item is ignored or item.same(outcomes[place])):
                     self.failed = item.statement.sql
                     raise _conflict(item.statement.sql, "would now give a different result")
 

@@ -392,6 +392,22 @@ def test_an_immediate_transaction_waits_for_all_holders_and_new_ones_wait_behind
     write.result()
 
 
+@pytest.mark.parametrize("before", [0, 1], ids=["before its write", "after its write"])
+def test_a_rebase_never_puts_a_transaction_with_locks_behind_one_that_waits_for_a_table(site, before):
+    site.rows("CREATE VIEW offer AS SELECT * FROM item")
+    holder, early = site.begin(FIRST), site.begin()
+    waiter = site.start(site.begin().execute, f"SELECT sum(n) FROM offer {FOR_UPDATE}")
+    with early.lock:  # which keeps the transaction from stepping aside
+        early.execute(f"SELECT n FROM keyless {FOR_UPDATE}").fetchall()
+        for number in range(2):
+            if number == before:
+                early.transaction.session.rollback()
+            early.execute(SECOND)
+        early.commit()
+    holder.commit()
+    assert waiter.result().fetchall() == [(3,)]
+
+
 def test_a_serializable_transaction_that_waits_keeps_its_ids(site):
     holder, other = site.begin(FIRST), site.connect()
     other.execute("BEGIN")
@@ -436,6 +452,17 @@ def test_a_lost_turn_compares_its_reads_only_if_it_took_a_lock_or_saw_a_pending_
         site.rows(SECOND)
         with pytest.raises(TransactionConflict) if conflicts else nullcontext():
             holder.commit()
+
+
+def test_a_lost_turn_does_not_repeat_a_locking_read_of_published_rows(site):
+    select = f"SELECT id FROM item WHERE id = 1 OR n = 1 {FOR_UPDATE}"
+    holder = site.begin(select)
+    with holder.lock:
+        holder.execute(select).fetchall()
+        holder.transaction.session.rollback()
+        site.begin(SECOND).commit()
+        site.begin("UPDATE item SET name = 'locked' WHERE id = 2")
+        holder.commit()
 
 
 def test_a_transaction_that_has_lost_its_locks_conflicts_even_if_its_rows_are_unchanged(site):
