@@ -143,14 +143,16 @@ class Aftermath:
         """Act as an operator who repairs a stuck member if only learners have applied the member's failing entry.
 
         Learners send no copies of the database. The case arises when the voters that could apply the entry are
-        removed.
+        removed. It also arises with a newcomer that a short-lived process hosts, which stays a learner.
         """
         simulation = self._simulation
         running = [machine for machine in simulation.there if machine.host is not None and machine.process.alive]
         for machine in running:
             stuck = machine.host._applier.stuck
             able = [each for each in running if stuck and each.host._applied.index >= stuck.index]
-            if able and all(each.learner for each in able):
+            if able and all(
+                each.learner or (each.reluctant and each.address not in each.members.voters) for each in able
+            ):
                 simulation.world.note(f"an operator fixes the cause on {machine.address}")
                 machine.never.clear()
                 simulation.world.spawn(machine.process, machine.host._applier.try_again, "retry")
