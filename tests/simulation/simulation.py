@@ -14,12 +14,10 @@ from unittest import mock
 import apsw
 
 from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node import disk_space
 from django_raftsqlite.node import exactly_once as settling
 from django_raftsqlite.node.apply import applier, attempts, reserve, stuck
 from django_raftsqlite.node.log import archive, compaction, snapshot_source
-from django_raftsqlite.node.serving import NEW
 from django_raftsqlite.node.start import startup
 from django_raftsqlite.node.status import report
 from django_raftsqlite.raft.engine import consensus, progress
@@ -259,12 +257,7 @@ class Simulation:
 
     def _set_up(self) -> None:
         def act(connection: Connection) -> None:
-            try:
-                set_up(connection, self.scenario)
-            except Unavailable as error:  # A handover may need a second election, which outlasts a short timeout.
-                if NEW not in str(error):
-                    raise
-                set_up(connection, self.scenario)
+            set_up(connection, self.scenario)
             if self.scenario.bulky:
                 connection.execute("CREATE TABLE bulk (id INTEGER PRIMARY KEY, data)")
 
