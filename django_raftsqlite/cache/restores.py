@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..gateway import gateway
@@ -21,12 +23,11 @@ def caches_to_empty(restored: str) -> dict[str, str]:
     return {name: wrapper_of(alias).alias for name, alias in locations.items() if alias != restored}
 
 
-def empty_caches(restored: str) -> list[str]:
-    """Empty the caches that a restore of a database has outdated, and return their names in ``CACHES``.
+def empty_caches(restored: str, locations: Mapping[str, str]) -> list[str]:
+    """Empty the caches that :func:`caches_to_empty` has named, and return their names in ``CACHES``.
 
     Sessions and locks stay. Raises django.db's exceptions.
     """
-    locations = caches_to_empty(restored)
     emptied = set()
     for alias in sorted(set(locations.values())):
         with connections[alias].wrap_database_errors:

@@ -172,7 +172,7 @@ def test_rows_that_do_not_arrive_are_noticed_even_with_inexact(site):
 
 
 def test_a_write_to_the_cluster_right_after_the_load_is_noticed(site):
-    site("def write(alias): return sql(alias, 'DELETE FROM copied_log') or []", "0")
+    site("def write(alias, caches): return sql(alias, 'DELETE FROM copied_log') or []", "0")
     writing = "with mock.patch('django_raftsqlite.management.backup.backups.empty_caches', write):"
     assert "copied.Log now differs" in site(f"{writing} ended = raft({IN.split()})", "ended[1]")
 

@@ -148,7 +148,7 @@ def replace_contents(replacements: Sequence[Replacement]) -> None:
     # The settings are read first, so that a wrong one raises ImproperlyConfigured before anything is changed.
     files = group_storages()
     aliases = [each.cluster.alias for each in replacements]
-    cached = [alias for alias in aliases if alias not in files and caches_to_empty(alias)]
+    caches = {alias: {} if alias in files else caches_to_empty(alias) for alias in aliases}
     precious = [each for each in replacements if not _is_safe(each.cluster)]
     if precious:
         _ask(precious)
@@ -159,10 +159,8 @@ def replace_contents(replacements: Sequence[Replacement]) -> None:
         each.begin()
         each.ready.restore(cluster.options["timeout"])
         cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
-        if cluster.alias not in cached:
-            continue
         try:
-            for name in empty_caches(cluster.alias):
+            for name in empty_caches(cluster.alias, caches[cluster.alias]):
                 cluster.inform(f'The cache "{name}" was emptied, except for sessions and locks.')
         except DatabaseError as error:
             cluster.inform(f"The cache was not emptied ({error}). When its cluster answers, call cache.clear().")
