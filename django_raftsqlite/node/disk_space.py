@@ -166,14 +166,15 @@ class DiskSpace:
             log_bytes = self._driver.log_bytes
             self._applier.call(lambda: self._measure(log_bytes))
 
-    def refusal(self, item: Item, queued: Mapping[bytes, int]) -> str | None:
+    def refusal(self, item: Item, queued: Mapping[bytes, int], parts_left: int) -> str | None:
         """Return an error message if the members lack the disk space for a new log item, and otherwise None.
 
-        ``queued`` has the sizes of the items that were accepted but are not yet committed.
+        ``queued`` has the sizes of the items that were accepted but are not yet committed. ``parts_left`` is the
+        number of parts that will follow, if the item is a part of a large transaction.
         """
         if item.kind not in _JUDGED:
             return None
-        stored, passing = _cost(item)
+        stored, passing = _cost(item, parts_left)
         if self._ample and stored <= SMALL_BYTES:
             return None
         ahead = self._total - self._budgeted_total + sum(queued.values())
@@ -289,11 +290,12 @@ class DiskSpace:
         self.report, self._measuring = report, False
 
 
-def _cost(item: Item) -> tuple[int, int]:
+def _cost(item: Item, parts_left: int) -> tuple[int, int]:
     """Estimate the disk space that a log item needs: (bytes in the database, bytes in the WAL and the Raft log).
 
     The parts of a large transaction are stored in the database until the whole transaction is applied. A part
-    therefore needs space for its own bytes, plus the space to apply all the parts so far.
+    therefore needs space for its own bytes and those of the parts left, plus the space to apply all parts. Only the
+    first part is judged alone, because applying that part deletes the parts that the sender has given up earlier.
     """
     size = len(item.payload)
     if item.kind is ItemKind.SEEN and item.payload[0] == ItemKind.PARTED_TRANSACTION:
@@ -301,5 +303,9 @@ def _cost(item: Item) -> tuple[int, int]:
     if item.kind is ItemKind.PARTED_TRANSACTION:
         whole = decode_parted(item.payload).size
         return whole, whole
-    whole = (decode_part(item.payload).number + 1) * PART_BYTES if item.kind is ItemKind.PART else 0
-    return size + whole, 2 * size + whole
+    if item.kind is not ItemKind.PART:
+        return size, 2 * size
+    number = decode_part(item.payload).number
+    to_come = parts_left * PART_BYTES if number else 0
+    whole = (number + 1) * PART_BYTES + to_come
+    return size + to_come + whole, 2 * size + whole

@@ -111,6 +111,7 @@ class Origin:
 
         def fill(request: Request, low_water: int) -> None:
             request.kind = ItemKind.PART
+            request.parts_left = len(whole.pieces) - number - 1
             request.payload = encode_part(
                 Part(request.id, low_water, whole.id.sequence, number, whole.pieces[number])
             )

@@ -46,6 +46,7 @@ class Request:
 
     - ``kind`` says whether ``payload`` is a transaction, a part, or an item that refers to all parts. In the last
       case the parts are in ``pieces``, and must be sent first.
+    - ``parts_left`` is the number of parts that follow this one, so that the leader can tell whether all will fit.
     - ``lease`` is the id of the write lease under which the transaction ran, or None for an autocommit statement.
     - ``sent`` says whether the request may have gone to a leader, through this host or an earlier one. While ``sent``
       is false, the request was certainly not executed.
@@ -53,7 +54,7 @@ class Request:
     - ``solo`` means that the request needs a log entry of its own.
     """
 
-    __slots__ = ("id", "kind", "lease", "payload", "pieces", "seen", "sent", "solo")
+    __slots__ = ("id", "kind", "lease", "parts_left", "payload", "pieces", "seen", "sent", "solo")
 
     def __init__(
         self,
@@ -64,10 +65,12 @@ class Request:
         lease: bytes | None,
         sent: bool = False,
         kind: ItemKind = ItemKind.TRANSACTION,
+        parts_left: int = 0,
     ) -> None:
         self.id = request
         self.kind = kind
         self.pieces: Pieces = list[bytes]()
+        self.parts_left = parts_left
         self.payload = payload
         self.solo = solo
         self.lease = lease

@@ -130,6 +130,16 @@ def test_an_import_that_does_not_fit_is_refused_and_leaves_room_for_smaller_ones
     assert_nobody_suffered(cluster, "note", rows + smaller)
 
 
+def test_imports_that_were_refused_one_after_another_do_not_crowd_out_the_next(cluster):
+    author = cluster.followers()[0]
+    for share in (0.3, 0.6, 1.1):
+        with pytest.raises(RemoteError, match=FULL):
+            author.call("import_rows", rows=int(share * DISK / ROW), size=ROW, wait=LONG)
+    smaller = DISK // 12 // ROW
+    author.call("import_rows", rows=smaller, size=ROW, wait=LONG)
+    assert_nobody_suffered(cluster, "note", smaller)
+
+
 def test_uploads_are_refused_in_time_and_resume_when_files_are_swept(cluster):
     size = DISK // 40
     files, errors = fill(cluster, "fill_by_uploads", size)

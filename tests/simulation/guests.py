@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from django_raftsqlite.exceptions import HostLost, OperationalError, Unavailable
 from django_raftsqlite.node.api import Backend
+from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.backends import Backends
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.process import ProcessNode
@@ -208,9 +209,7 @@ class GuestSession:
 
 def _copy(request: Any) -> Any:
     """Return a copy of the request, as the other end of a socket would receive."""
-    return type(request)(
-        request.id, request.payload, solo=request.solo, lease=request.lease, sent=request.sent, kind=request.kind
-    )
+    return wire.decode_request(wire.encode_request(request))
 
 
 class Share(ProcessNode):

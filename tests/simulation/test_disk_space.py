@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import contextmanager
 from unittest import mock
 
+import pytest
+
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.disk_space import MIB, Budget, DiskSpace
@@ -115,6 +117,32 @@ def test_a_transaction_that_deletes_may_use_the_floor_and_one_that_only_deletes_
         made.leave(MIB // 8)
         assert is_full(write(made, INSERT, "DELETE FROM note"))
         assert write(made, "DELETE FROM note") is None
+
+
+def test_a_large_transaction_that_cannot_fit_is_refused_before_its_parts_fill_the_disks():
+    with cluster() as made:
+        made.leave(20 * MIB)
+        for process in (None, made.guest(made.second)):
+            before = made.first.log.last_index
+            visit = made.begin(made.second, lambda c: c.execute(INSERT, (bytes(7 * MIB),)), process)
+            assert is_full(made.end(visit).result)
+            assert made.first.log.last_index - before <= 2, "the sender's registration, and one part"
+        assert write(made, INSERT, body=bytes(2 * MIB)) is None
+
+
+def test_a_refused_transaction_still_frees_the_parts_that_its_sender_gave_up_earlier():
+    def parts_after_each(connection):
+        counts = []
+        for size in (4 * MIB, 7 * MIB):  # The first is refused late, because its parts outrun the reports.
+            with pytest.raises(Unavailable, match="full"):
+                connection.execute(INSERT, (bytes(size),))
+            counts.append(connection.execute("SELECT count(*) FROM _raftsqlite_part").fetchone()[0])
+        return counts
+
+    with cluster() as made:
+        made.leave(20 * MIB)
+        first, second = made.do(made.second, parts_after_each).result
+        assert first > 1 and second == 1
 
 
 def test_bytes_that_were_committed_since_the_reports_count():

@@ -37,7 +37,7 @@ from ...sqlite.errors import StatementError
 from ..api import Ended, LeaseLost, Moved, RowLocked
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 10
+PROTOCOL = 11
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.
@@ -275,14 +275,15 @@ def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
 
 def encode_request(request: Request) -> tuple[Any, ...]:
     """Convert a write request to a tuple for the socket. The payload is already bytes, and is not encoded again."""
-    return request.id.to_bytes(), int(request.kind), request.payload, request.solo, request.lease, request.sent
+    name, kind = request.id.to_bytes(), int(request.kind)
+    return name, kind, request.payload, request.solo, request.lease, request.sent, request.parts_left
 
 
 def decode_request(value: Sequence[Any]) -> Request:
     """Return the request that :func:`encode_request` encoded as ``value``."""
-    name, kind, payload, solo, lease, sent = value
+    name, kind, payload, solo, lease, sent, parts_left = value
     request = RequestId(name[:16], int.from_bytes(name[16:], "big"))
-    return Request(request, payload, solo=solo, lease=lease, sent=sent, kind=ItemKind(kind))
+    return Request(request, payload, solo=solo, lease=lease, sent=sent, kind=ItemKind(kind), parts_left=parts_left)
 
 
 def encode_ran(ran: Result | StatementError) -> Any:

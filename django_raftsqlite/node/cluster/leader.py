@@ -83,7 +83,7 @@ class Leader:
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
         self._health = health
-        self.disk_space_refusal: Callable[[Item, Mapping[bytes, int]], str | None] = lambda _item, _queued: None
+        self.disk_space_refusal: Callable[[Item, Mapping[bytes, int], int], str | None] = lambda *_: None
         self._arrived = False
         self._lease_requests: dict[str, int] = {}  # for each member, the barrier that asks for a read lease
         self._confirm_protocol: Callable[[], bool] = lambda: True
@@ -327,7 +327,8 @@ class Leader:
         write = Write(message["id"], item, message["solo"], peer, deadline)
         # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
-        if new and (why := self.disk_space_refusal(item, self.sequencer.known)) is not None:
+        parts_left = message.get("parts_left", 0)  # 0.4.0 does not send the key
+        if new and (why := self.disk_space_refusal(item, self.sequencer.known, parts_left)) is not None:
             self._refuse(Refusal(peer, write.request, "full", why))
             return
         if message["lease"] is None:

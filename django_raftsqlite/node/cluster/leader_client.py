@@ -395,6 +395,7 @@ class LeaderClient:
                 "kind": kind,
                 "data": payload,
                 "solo": request.solo,
+                "parts_left": request.parts_left,
                 "lease": request.lease,
                 "again": attempt.sent > 1,
                 "budget": max(attempt.deadline - self._deadline_clock.now(), 0.0),

@@ -50,10 +50,10 @@ from django_raftsqlite.sqlite.entry import ItemKind, decode_transaction, without
 import jobs
 
 sent, refusal = [], DiskSpace.refusal
-def watch(self, item, queued):
+def watch(self, item, *rest):
     if (inner := without_seen(item)[0]).kind is ItemKind.TRANSACTION:
         sent.append([cleanup_in(item).name, [each.sql for each in decode_transaction(inner.payload).statements]])
-    return refusal(self, item, queued)
+    return refusal(self, item, *rest)
 DiskSpace.refusal = watch
 call_command("migrate", verbosity=0)
 

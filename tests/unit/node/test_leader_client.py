@@ -1193,7 +1193,7 @@ def test_a_deferred_claim_is_made_anew_with_the_next_leader() -> None:
 def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    cluster.cores["n1"].leader.disk_space_refusal = lambda _item, _queued: "database or disk is full"
+    cluster.cores["n1"].leader.disk_space_refusal = lambda *_: "database or disk is full"
     new, resent = cluster.request("n2", b"new"), cluster.request("n2", b"resent", sent=True)
     cluster.submit("n2", new, resent)
     cluster.deliver()
