@@ -9,6 +9,7 @@ import pytest
 
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.raft.member.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
+from django_raftsqlite.raft.members import ChangeRefused
 from tests.support.nodes import Cluster, eventually, read, write
 from tests.support.simulation import Simulation
 
@@ -125,6 +126,33 @@ def test_leadership_is_handed_over_to_a_willing_member_if_possible(tmp_path: Pat
             assert simulation[old].handover.to_whoever_is_ready()
             simulation.run_until(lambda s=simulation, old=old: s.leader() not in (None, old))
             assert simulation.leader() == heir, f"seed {seed}"
+
+
+def test_the_members_do_not_change_during_a_handover(tmp_path: Path) -> None:
+    """The successor would lack the new entry, and so lose the election."""
+    for seed in SEEDS:
+        with simulated(tmp_path, seed, reluctant="") as simulation:
+            old = simulation.elect()
+            simulation.run(0.5)
+            heir, term = next(a for a in "abc" if a != old), simulation[old].term
+            simulation.act(old, lambda leader, heir=heir: leader.handover.begin(heir))
+            with pytest.raises(ChangeRefused, match="handing over") as refused:
+                simulation[old].membership.change(lambda members: members.add("d:1", learner=True))
+            assert refused.value.passing
+            simulation.run_until(lambda s=simulation, old=old: s.leader() not in (None, old))
+            assert (simulation.leader(), simulation[heir].term) == (heir, term + 1)
+
+
+def test_the_members_can_change_again_after_a_handover_that_failed(tmp_path: Path) -> None:
+    with simulated(tmp_path, 0, reluctant="") as simulation:
+        leader = simulation.elect()
+        simulation.run(0.5)
+        dead = next(a for a in "abc" if a != leader)
+        simulation.crash(dead)
+        simulation.act(leader, lambda replica: replica.handover.begin(dead))
+        simulation.change(lambda members: members.remove(dead))
+        simulation.run_until(lambda: dead not in simulation.voters())
+        assert simulation.leader() == leader
 
 
 def test_a_member_that_is_not_reluctant_neither_holds_back_nor_gives_way() -> None:

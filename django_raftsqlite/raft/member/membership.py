@@ -204,6 +204,8 @@ class Membership:
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
+        if self._handover.yielding:  # A successor that lacks the new entry would lose the election.
+            raise ChangeRefused("the leader is handing over to another member; try again", passing=True)
         if request is not None:
             self._confirm(request, changed, heard)
         place = raft.append_members(changed)
