@@ -127,7 +127,8 @@ def test_a_copy_that_is_ended_leaves_nothing(nodes: list[Node], tmp_path: Path) 
 def test_no_copy_is_begun_that_does_not_fit_on_the_disk(
     nodes: list[Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: type("Usage", (), {"free": 10 << 20}))
+    real, full = shutil.disk_usage, shutil.disk_usage(tmp_path)._replace(free=10 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda folder: full if folder == tmp_path else real(folder))
     with pytest.raises(NoSpace, match="10 MiB are free"):
         nodes[0].copy(tmp_path / "copy")
     assert list(tmp_path.glob("copy*")) == []

@@ -7,7 +7,6 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 
 import apsw
 import pytest
@@ -41,15 +40,17 @@ def database(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def free(system: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int, int], None]:
-    """Say how many MiB are free in the machine's folder, and how many in any other."""
+def free(system: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int, int], None]:
+    """Say how many MiB are free in the machine's folder, and how many in the test's other folders."""
+    real = shutil.disk_usage
 
     def say(there: int, elsewhere: int) -> None:
-        monkeypatch.setattr(
-            shutil,
-            "disk_usage",
-            lambda folder: SimpleNamespace(free=(there if folder == system else elsewhere) * MIB),
-        )
+        def usage(folder):
+            if not Path(folder).is_relative_to(tmp_path):  # Another test's node measures its disk, too.
+                return real(folder)
+            return real(tmp_path)._replace(free=(there if folder == system else elsewhere) * MIB)
+
+        monkeypatch.setattr(shutil, "disk_usage", usage)
 
     return say
 
