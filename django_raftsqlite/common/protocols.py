@@ -9,7 +9,7 @@ cluster begins at version 1. A constant that only guards a message between membe
 that message can connect.
 """
 
-OLDEST, NEWEST = 1, 6
+OLDEST, NEWEST = 1, 7
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -76,3 +76,10 @@ KEPT_COUNTERS_SINCE = 6
 """A restore may keep each table's AUTOINCREMENT counter, if that is higher than the restored one."""
 READ_LEASES_SINCE = 6
 """A read barrier may ask for a read lease, and the configuration of the members holds the length of such leases."""
+
+# Version 7
+
+VISIBLE_INDEX_SINCE = 7
+"""A member may ask the others for the highest log index that they may have made visible."""
+INVERTED_INDEXES_SINCE = 7
+"""A database may hold inverted indexes, whose tables and triggers take no part in row locks and footprints."""

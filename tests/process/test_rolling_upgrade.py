@@ -22,7 +22,7 @@ from .upgraded_site import DEADLINE, Machine, pip
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
 THIRD = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format6/django_raftsqlite-0.4.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format7/django_raftsqlite-0.5.0-py3-none-any.whl"
 NEW_SETTINGS = {"reads": "current", "compatibility": "postgresql"}
 """The options that each machine gets together with its upgrade, while the others cannot know them yet."""
 REGISTRAR = "shop.sql.register"
