@@ -6,8 +6,7 @@ import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache, cached_property, lru_cache
-from importlib import import_module
+from functools import cache, cached_property
 from typing import Any
 
 import django
@@ -23,23 +22,16 @@ from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .containers import is_array
-from .expressions import collecting, decimals, search, types  # noqa: F401 - `collecting` fills the table
+from .expressions import decimals, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
-from .translations import Translation, is_customized, translations_of
+from .translations import is_customized, translations_of
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 
 _Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
-
-
-@lru_cache(maxsize=4096)
-def _translations(node_class: type) -> tuple[Translation, ...]:
-    if any(base.__module__.startswith("django.contrib.postgres.") for base in node_class.__mro__):
-        import_module(f"{__package__}.contrib")
-    return translations_of(node_class)
 
 
 class Translating(django_compiler.SQLCompiler):
@@ -59,7 +51,7 @@ class Translating(django_compiler.SQLCompiler):
         return getattr(self.query, "selects_exactly", False)
 
     def compile(self, node: Any) -> Any:
-        translations = _translations(node.__class__)
+        translations = translations_of(node.__class__)
         if translations and not is_customized(node):
             for translation in translations:
                 if (found := translation(node, self)) is not None:

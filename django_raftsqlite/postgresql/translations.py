@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
+from importlib import import_module
 from typing import Any, Final, TypeAlias
 
 Sql: TypeAlias = tuple[str, Sequence[Any]]
@@ -11,19 +13,45 @@ Sql: TypeAlias = tuple[str, Sequence[Any]]
 Translation: TypeAlias = Callable[[Any, Any], "Sql | None"]
 """A function of a node and a compiler that returns the node's SQL, or None to leave the node to Django."""
 
+ORDER: Final = (
+    # JSON and arrays come first, because the translations of scalars would take their stored text for text.
+    "expressions.collecting",
+    "expressions.by_value",
+    "expressions.containers",
+    "expressions.json",
+    # Each of these takes the nodes of its own types.
+    "expressions.float4",
+    "expressions.decimals",
+    "expressions.numbers",
+    "expressions.times",
+    "expressions.text",
+    # These convert between the types.
+    "expressions.casts",
+    "expressions.comparisons",
+    "expressions.search",
+    # These need psycopg, and are imported when a query first uses django.contrib.postgres.
+    "contrib.arrays",
+    "contrib.search",
+    "contrib.others",
+)
+"""The modules with translations. A node gets the SQL of the first translation that returns any.
+
+The translations of a class are tried before those of its bases, and within one class in the order of this list.
+"""
+
 _table: dict[type, list[Translation]] = {}
 
 
-def translates(*classes: type, first: bool = False) -> Callable[[Translation], Translation]:
-    """Enter the decorated function into the table, for these classes and their subclasses.
+def _place_in_order(translation: Translation) -> int:
+    return ORDER.index(translation.__module__.removeprefix(f"{__package__}."))
 
-    With ``first``, the function is tried before the others of the same class.
-    """
+
+def translates(*classes: type) -> Callable[[Translation], Translation]:
+    """Enter the decorated function into the table, for these classes and their subclasses."""
 
     def enter(translation: Translation) -> Translation:
         for each in classes:
-            others = _table.get(each, [])
-            _table[each] = [translation, *others] if first else [*others, translation]
+            _table[each] = sorted([*_table.get(each, ()), translation], key=_place_in_order)
         return translation
 
     return enter
@@ -50,6 +78,11 @@ def is_customized(node: Any) -> bool:
     return bool(extra) and hasattr(node, "source_expressions") and not _OWN_SQL.isdisjoint(extra or ())
 
 
+@lru_cache(maxsize=4096)
 def translations_of(node_class: type) -> tuple[Translation, ...]:
-    """Return the translations to try for a class, the most specific first."""
+    """Return the translations to try for a class, in their order."""
+    needs_contrib = any(base.__module__.startswith("django.contrib.postgres.") for base in node_class.__mro__)
+    for module in ORDER:
+        if needs_contrib or not module.startswith("contrib."):
+            import_module(f"{__package__}.{module}")
     return tuple(dict.fromkeys(each for base in stock_bases(node_class) for each in _table.get(base, ())))

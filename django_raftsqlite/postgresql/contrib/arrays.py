@@ -14,7 +14,7 @@ from django.db.models.expressions import Col
 from ..containers import element_type, field_of, is_array, stored_array
 from ..expressions.collecting import collected
 from ..expressions.containers import array_operand, element, is_constructor
-from ..expressions.json import bound, joined
+from ..expressions.json import joined, parameter
 from ..expressions.sql import Rewritten, fill
 from ..functions import arrays
 from ..translations import Sql, translates
@@ -43,13 +43,13 @@ def _occurs(column: Sql, value: Any, field: Any) -> Sql | None:
     if value is None or text[:2] in {'",', '"]'} or len(text) > 1000:
         return None
     pattern = "*[[,]" + re.sub(r"[*?[]", r"[\g<0>]", text) + "[],]*"
-    return fill("(instr({0}, {1}) AND {0} GLOB {2})", column, bound(text), bound(pattern))
+    return fill("(instr({0}, {1}) AND {0} GLOB {2})", column, parameter(text), parameter(pattern))
 
 
 @translates(array.ArrayExact, array.ArrayContains, array.ArrayContainedBy, array.ArrayOverlap)
 def _lookup(node: Any, compiler: Any) -> Sql:
     field, text, lhs = field_of(node.lhs), _constant(node, compiler), compiler.compile(node.lhs)
-    rhs = array_operand(node.rhs, field, compiler) if text is None else bound(text)
+    rhs = array_operand(node.rhs, field, compiler) if text is None else parameter(text)
     if node.lookup_name == "exact":
         return fill("{0} = {1}", lhs, rhs)
     values = arrays.flattened(text) if text is not None and isinstance(node.lhs, Col) else []
@@ -58,7 +58,7 @@ def _lookup(node: Any, compiler: Any) -> Sql:
         if not values or is_array(field.base_field):
             return exact
         template = "(({0} = '[]' OR {0} ->> 0 IN {1}) AND {2})"  # most rows fail at their first element
-        return fill(template, lhs, joined(", ", list(map(bound, values))), exact) if len(values) < 1000 else exact
+        return fill(template, lhs, joined(", ", list(map(parameter, values))), exact) if len(values) < 1000 else exact
     tests = [_occurs(lhs, each, field) for each in values] if len(values) <= _MOST_TESTS else []
     if tests and None not in tests:
         return joined(" AND " if node.lookup_name == "contains" else " OR ", list(filter(None, tests)))
@@ -88,7 +88,9 @@ def _slice(node: Any, compiler: Any) -> Sql:
     if isinstance(node.lhs, Col) and node.end is not None and 0 < node.start <= node.end < min(node.start + 8, 2**31):
         elements = ", ".join(f"{{0}} -> {place:d}" for place in range(node.start - 1, node.end))
         return fill(f"(substr({{0}}, 1, 1) || concat_ws(',', {elements}) || ']')", compiler.compile(node.lhs))
-    return fill("pg1_array_slice({0}, {1}, {2})", compiler.compile(node.lhs), bound(node.start), bound(node.end))
+    return fill(
+        "pg1_array_slice({0}, {1}, {2})", compiler.compile(node.lhs), parameter(node.start), parameter(node.end)
+    )
 
 
 @translates(ArraySubquery)

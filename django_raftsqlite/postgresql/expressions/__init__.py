@@ -1,4 +1,4 @@
-"""The translations of the expressions and lookups of ``django.db.models``. Importing this package enters them.
+"""The translations of the expressions and lookups of ``django.db.models``. ``translations.ORDER`` lists them.
 
 - ``types`` finds the type that PostgreSQL gives an expression, and ``sql`` composes SQL.
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
@@ -6,11 +6,9 @@
 - ``text`` and ``times`` hold the lookups and functions on those types.
 - ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
-
-The compiler imports the rest. ``json`` holds the keys and lookups of JSON. For JSON and arrays, ``containers``
-converts and ``by_value`` compares. ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.
+- ``json`` holds the keys and lookups of JSON.
+- For JSON and arrays, ``containers`` converts and ``by_value`` compares.
+- ``collecting`` holds the aggregates that SQLite lacks, such as ``ArrayAgg``.
 """
 
-from . import casts, comparisons, decimals, float4, numbers, search, text, times
-
-__all__ = ["casts", "comparisons", "decimals", "float4", "numbers", "search", "text", "times"]
+from . import times  # noqa: F401 - it adds to the exact forms of decimals, which converters read too

@@ -17,7 +17,7 @@ from ..functions import arrays
 from ..functions import json as jsonb
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
-from .json import bound, constant, document, is_cheap, joined, located
+from .json import constant, document, is_cheap, joined, located, parameter
 from .sql import NO_COLLATION, Rewritten, call, fill, ordinary, refusal
 
 _OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
@@ -78,7 +78,7 @@ def _text_of(value: Any, node: Any, compiler: Any) -> str | None:
 def _operand(value: Any, node: Any, compiler: Any) -> Sql:
     field = field_of(node.lhs)
     if not hasattr(value, "as_sql"):
-        return bound(_text_of(value, node, compiler))
+        return parameter(_text_of(value, node, compiler))
     return document(value, compiler) if is_json(field) else array_operand(value, field, compiler, limits=False)
 
 
@@ -93,7 +93,7 @@ def _key_as_text(node: Any, compiler: Any) -> Sql | None:
     return ordinary(plain, compiler)
 
 
-@translates(lookups.Exact, lookups.In, first=True)
+@translates(lookups.Exact, lookups.In)
 def _equality(node: Any, compiler: Any) -> Sql | None:
     field, rhs = field_of(node.lhs), node.rhs
     if not is_container(field):
@@ -126,26 +126,26 @@ def _json_among(node: Any, values: list[Any], compiler: Any) -> Sql:
     texts = [_text_of(each, node, compiler) for each in values]
     spellings = [text and jsonb.spellings(text, _MOST_SPELLINGS) for text in texts]
     if all(spellings) and len(listed := [text for each in spellings for text in each or ()]) <= _MOST_PARAMETERS:
-        return fill("{0} IN {1}", lhs, joined(", ", list(map(bound, listed))))
+        return fill("{0} IN {1}", lhs, joined(", ", list(map(parameter, listed))))
     others = [
-        _equality_key(each, compiler) if text is None else bound(jsonb.by_value(text))
+        _equality_key(each, compiler) if text is None else parameter(jsonb.by_value(text))
         for each, text in zip(values, texts, strict=True)
     ]
     exact = fill("{0} IN {1}", _equality_key(node.lhs, compiler), joined(", ", others))
     if len(texts) > 1 or texts[0] is None or not is_cheap(node.lhs):
         return exact
     start = jsonb.common_start(texts[0])  # lets an index narrow the search
-    return fill("({0} BETWEEN {1} AND {2} AND {3})", lhs, bound(start), bound(f"{start}\x7f"), exact)
+    return fill("({0} BETWEEN {1} AND {2} AND {3})", lhs, parameter(start), parameter(f"{start}\x7f"), exact)
 
 
 def _sort_key(value: Any, node: Any, compiler: Any) -> Sql:
     field = field_of(node.lhs)
     if hasattr(value, "as_sql"):
         return fill(f"{prefix(field)}_order({{0}})", _operand(value, node, compiler))
-    return bound(computed(jsonb.order if is_json(field) else arrays.order, _text_of(value, node, compiler)))
+    return parameter(computed(jsonb.order if is_json(field) else arrays.order, _text_of(value, node, compiler)))
 
 
-@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual, first=True)
+@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
 def _inequality(node: Any, compiler: Any) -> Sql | None:
     if not is_container(field := field_of(node.lhs)):
         return None
@@ -154,7 +154,7 @@ def _inequality(node: Any, compiler: Any) -> Sql | None:
     text = _text_of(node.rhs, node, compiler) if is_cheap(node.lhs) else None
     if text is not None and is_array(field) and not is_array(field.base_field):
         template = f"CASE WHEN {{0}} ->> 0 != {{1}} ->> 0 THEN {{0}} ->> 0 {sign} {{1}} ->> 0 ELSE {{2}} END"
-        return fill(template, ordinary(node.lhs, compiler), bound(text), exact)
+        return fill(template, ordinary(node.lhs, compiler), parameter(text), exact)
     if text is None or text[0] not in '"-0123456789':
         return exact
     # SQLite decides between two strings, and between two numbers unless it finds them equal.
@@ -163,10 +163,10 @@ def _inequality(node: Any, compiler: Any) -> Sql | None:
         f"CASE WHEN json_type({{0}}, {{1}}) IN {kinds} AND {{0}} ->> {{1}} != {{2}} ->> '$' "
         f"THEN {{0}} ->> {{1}} {sign} {{2}} ->> '$' ELSE {{3}} END"
     )
-    return fill(template, *located(node.lhs, compiler), bound(text), exact)
+    return fill(template, *located(node.lhs, compiler), parameter(text), exact)
 
 
-@translates(lookups.Range, first=True)
+@translates(lookups.Range)
 def _range(node: Any, compiler: Any) -> Sql | None:
     if not is_container(field_of(node.lhs)):
         return None
@@ -174,7 +174,7 @@ def _range(node: Any, compiler: Any) -> Sql | None:
     return fill("{0} BETWEEN {1} AND {2}", *(_sort_key(each, node, compiler) for each in (node.lhs, *ends)))
 
 
-@translates(OrderBy, first=True)
+@translates(OrderBy)
 def _order(node: Any, compiler: Any) -> Sql | None:
     source, field = node.expression, field_of(node.expression)
     if not is_container(field) or not compiler.query.alias_cols:  # an index keeps the stored text
@@ -190,7 +190,7 @@ def _order(node: Any, compiler: Any) -> Sql | None:
     return ordinary(node, compiler)
 
 
-@translates(Window, first=True)
+@translates(Window)
 def _partition(node: Any, compiler: Any) -> Sql | None:
     sources = node.partition_by.get_source_expressions() if node.partition_by else []
     if not any(is_json(field_of(each)) for each in sources):
@@ -207,7 +207,7 @@ def _count(node: Any, compiler: Any) -> Sql | None:
     return ordinary(with_sources(node, [by_value(node.source_expressions[0])]), compiler)
 
 
-@translates(Greatest, Least, NullIf, first=True)
+@translates(Greatest, Least, NullIf)
 def _choice(node: Any, compiler: Any) -> Sql | None:
     field = next(filter(is_container, map(field_of, node.source_expressions)), None)
     if field is None:

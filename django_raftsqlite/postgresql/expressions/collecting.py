@@ -97,13 +97,13 @@ def _compile(node: Any, name: str, compiler: Any, window: Any = None) -> Sql:
     return fill(conversion, call, extra)
 
 
-@translates(Aggregate, Max, Min, first=True)
+@translates(Aggregate, Max, Min)
 def _aggregate(node: Any, compiler: Any) -> Sql | None:
     name = _name(node)
     return None if name is None else _compile(node, name, compiler)
 
 
-@translates(Window, first=True)
+@translates(Window)
 def _window(node: Any, compiler: Any) -> Sql | None:
     name = _name(node.source_expression)
     return None if name is None else _compile(node.source_expression, name, compiler, node)

@@ -12,7 +12,7 @@ from django.db.models.functions import Cast, ConcatPair
 
 from ..containers import element_field, element_type, field_of, is_array, is_container, is_json, stored_array
 from ..translations import Sql, translates
-from .json import SPACED, bound, document
+from .json import SPACED, document, parameter
 from .sql import Rewritten, argument, call, fill, ordinary, refusal
 from .types import NUMBERS, type_of, type_of_field
 
@@ -35,10 +35,10 @@ def _array_value(node: Any, compiler: Any) -> Sql | None:
     field = field_of(node)
     if is_array(field):
         prepare = field.get_db_prep_save if node.for_save else field.get_db_prep_value
-        return bound(stored_array(prepare(node.value, compiler.connection), field))
+        return parameter(stored_array(prepare(node.value, compiler.connection), field))
     if field is None and isinstance(node.value, list):  # psycopg sends a list as an array
         field = _field_of_elements(node.value)
-        return bound(stored_array(_prepared(node.value, field, compiler.connection), field, limits=False))
+        return parameter(stored_array(_prepared(node.value, field, compiler.connection), field, limits=False))
     return None
 
 
@@ -63,7 +63,7 @@ def array_operand(node: Any, field: Any, compiler: Any, *, limits: bool = True, 
     wanted, source = element_type(field, compiler.connection, limits=limits, cuts=cuts), field_of(node)
     if isinstance(node, Value) and (source is None or is_array(source)):
         value = _prepared(node.value, element_field(field), compiler.connection)
-        return bound(stored_array(value, field, limits=limits))
+        return parameter(stored_array(value, field, limits=limits))
     if is_constructor(node):
         sql = call("json_array", *(element(each, compiler) for each in node.source_expressions))
     elif not is_array(source) and type_of(node).kind in {"text", "unknown"}:
@@ -109,7 +109,7 @@ def as_container(node: Any, target: Any, *, cuts: bool = True) -> Any:
     return Rewritten(node, lambda each, compiler: array_operand(each, target, compiler, cuts=cuts), target)
 
 
-@translates(Cast, first=True)
+@translates(Cast)
 def _cast(node: Any, compiler: Any) -> Sql | None:
     (source,), target = node.source_expressions, node.output_field
     if is_container(target):
@@ -118,13 +118,13 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
     return None if scalar is source else ordinary(Cast(scalar, target), compiler)
 
 
-@translates(CombinedExpression, first=True)
+@translates(CombinedExpression)
 def _operator(node: Any, _compiler: Any) -> None:
     if is_container(field_of(node.lhs)) or is_container(field_of(node.rhs)):
         raise refusal(f"the operator {node.connector} on JSON or arrays", "Cast a key, or compute in Python.")
 
 
-@translates(ConcatPair, first=True)
+@translates(ConcatPair)
 def _concatenation(node: Any, compiler: Any) -> Sql | None:
     if not any(is_array(field_of(each)) for each in node.source_expressions):
         return None
@@ -132,7 +132,7 @@ def _concatenation(node: Any, compiler: Any) -> Sql | None:
     return ordinary(ConcatPair(*parts, output_field=TextField()), compiler)
 
 
-@translates(lookups.PatternLookup, lookups.IExact, lookups.Regex, first=True)
+@translates(lookups.PatternLookup, lookups.IExact, lookups.Regex)
 def _text_lookup(node: Any, compiler: Any) -> Sql | None:
     if node.rhs is None and isinstance(node.lhs, keys.KeyTextTransform):  # since Django 6.1, this finds JSON's null
         return fill("{0} = 'null'", ordinary(keys.KeyTransform(node.lhs.key_name, node.lhs.lhs), compiler))

@@ -33,7 +33,7 @@ def joined(separator: str, parts: list[Sql]) -> Sql:
     return f"({separator.join(sql for sql, _ in parts)})", [param for _, params in parts for param in params]
 
 
-def bound(value: Any) -> Sql:
+def parameter(value: Any) -> Sql:
     """Return a value as a parameter."""
     return "%s", [value]
 
@@ -69,7 +69,7 @@ def document(node: Any, compiler: Any) -> Sql:
         text = (
             node.value if isinstance(node.value, str) else compiler.connection.ops.adapt_json_value(node.value, None)
         )
-        return bound(computed(jsonb.canonical, text))
+        return parameter(computed(jsonb.canonical, text))
     return fill("pg1_json({0})", compiler.compile(node))
 
 
@@ -132,7 +132,7 @@ def _value(node: Any, compiler: Any) -> Sql:
         return fill("({0} -> {1})", whole, paths[0])
     elif paths and is_cheap(root):
         return call("coalesce", *(fill("{0} -> {1}", whole, path) for path in paths))
-    return call("pg1_json_get", whole, *map(bound, steps))
+    return call("pg1_json_get", whole, *map(parameter, steps))
 
 
 @translates(keys.KeyTransform)
@@ -165,11 +165,11 @@ def _has_keys(node: Any, compiler: Any) -> Sql:
     if hasattr(rhs, "as_sql"):
         return fill("pg1_json_has_keys({0}, json_array({1} || ''), 1)", whole, compiler.compile(rhs))
     names = [str(each) for each in (rhs if isinstance(rhs, list | tuple) else [rhs])]
-    exact = fill(f"pg1_json_has_keys({{0}}, {{1}}, {needs_all:d})", whole, bound(computed(jsonb.dump, names)))
+    exact = fill(f"pg1_json_has_keys({{0}}, {{1}}, {needs_all:d})", whole, parameter(computed(jsonb.dump, names)))
     if not is_cheap(lhs) or not 0 < len(names) <= _MOST_TESTS:
         return exact
     template = "(instr({0}, {1}) AND CASE unicode({0}) WHEN 123 THEN {0} -> {2} IS NOT NULL ELSE {3} END)"
-    tests = [fill(template, whole, bound(_key(name)[1:]), bound(f"${_key(name)}"), exact) for name in names]
+    tests = [fill(template, whole, parameter(_key(name)[1:]), parameter(f"${_key(name)}"), exact) for name in names]
     return joined(" AND " if needs_all else " OR ", tests)
 
 
@@ -186,7 +186,7 @@ def _leaves(value: Any, path: str = "$") -> Iterator[tuple[str, Any]]:
 def _containment(node: Any, compiler: Any) -> Sql:
     whole = document(node.lhs, compiler)
     text = constant(node.rhs, node, compiler) if node.rhs_is_direct_value() else None
-    other = document(node.rhs, compiler) if text is None else bound(text)
+    other = document(node.rhs, compiler) if text is None else parameter(text)
     if isinstance(node, keys.ContainedBy):
         return fill("pg1_json_contains({1}, {0})", whole, other)
     exact = fill("pg1_json_contains({0}, {1})", whole, other)
@@ -197,10 +197,10 @@ def _containment(node: Any, compiler: Any) -> Sql:
     for path, value in leaves[:_MOST_TESTS]:
         for each in value[:4] if isinstance(value, list) else [value]:
             if not isinstance(each, list | dict):
-                needed.append(fill("instr({0}, {1})", whole, bound(jsonb.by_value(jsonb.dump(each)))))
+                needed.append(fill("instr({0}, {1})", whole, parameter(jsonb.by_value(jsonb.dump(each)))))
         if path != "$" and not isinstance(value, list | dict):
-            texts = joined(", ", [bound(each) for each in jsonb.spellings(jsonb.dump(value), 2) or ()])
-            decisive.append(fill("coalesce({0} -> {1} IN {2}, {0} != {0})", whole, bound(path), texts))
+            texts = joined(", ", [parameter(each) for each in jsonb.spellings(jsonb.dump(value), 2) or ()])
+            decisive.append(fill("coalesce({0} -> {1} IN {2}, {0} != {0})", whole, parameter(path), texts))
     return joined(" AND ", [*needed, *decisive, *([exact] if len(decisive) < len(leaves) else [])])
 
 
@@ -229,5 +229,5 @@ def _object(node: Any, compiler: Any) -> Sql:
     sources = node.source_expressions
     pairs = sorted(zip(sources[::2], sources[1::2], strict=True), key=lambda pair: jsonb.key_order(pair[0].value))
     return call(
-        "json_object", *(part for key, value in pairs for part in (bound(key.value), to_json(value, compiler)))
+        "json_object", *(part for key, value in pairs for part in (parameter(key.value), to_json(value, compiler)))
     )
