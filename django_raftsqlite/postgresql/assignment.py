@@ -16,7 +16,7 @@ from django.db import DataError, models
 from .. import exceptions
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, search, types
-from .expressions.sql import Rewritten, fill, ordinary
+from .expressions.sql import Rewritten, call, fill, ordinary
 from .functions import casts as cast_functions
 from .functions import decimals as decimal_functions
 from .functions.numbers import in_range
@@ -34,31 +34,32 @@ def _target(field: Any) -> types.Type:
     return types.BIGINT if isinstance(field, models.AutoField) else types.type_of_field(field)
 
 
-def assigned(field: Any, value: Any, connection: Any) -> Any:  # noqa: PLR0911
+def assigned(field: Any, value: Any, connection: Any) -> Any:
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
-    if value is not None and (search_type := search.search_type(field)):
+    if value is None:
+        return None
+    if search_type := search.search_type(field):
         return search.stored(value, search_type, connection)
-    if value is None or hasattr(value, "as_sql"):
-        return None if value is None else assigned_expression(field, value)
+    if hasattr(value, "as_sql"):
+        return assigned_expression(field, value)
     column = types.column_field(field)
     if isinstance(value, list | tuple | str) and is_container(column):
         return stored(value, column)
     try:
-        if isinstance(value, str):
-            too_long = column.max_length is not None and len(value) > int(column.max_length)
-            return (
-                cast_functions.limited(value, length)
-                if too_long and (length := _length(column, connection))
-                else value
-            )
-        if isinstance(value, int) and (bits := _target(column).bits):
-            return in_range(value, bits)
-        if isinstance(value, Decimal) and _target(column).kind == "numeric":
-            return decimal_functions.stored(
-                decimal_functions.checked(value), column.max_digits, column.decimal_places
-            )
+        return _fitted(column, value, connection)
     except exceptions.DataError as error:
         raise DataError(f"{error} (in {field})") from None
+
+
+def _fitted(column: Any, value: Any, connection: Any) -> Any:
+    if isinstance(value, str):
+        too_long = column.max_length is not None and len(value) > int(column.max_length)
+        if too_long and (length := _length(column, connection)):
+            return cast_functions.limited(value, length)
+    elif isinstance(value, int) and (bits := _target(column).bits):
+        return in_range(value, bits)
+    elif isinstance(value, Decimal) and _target(column).kind == "numeric":
+        return decimal_functions.stored(decimal_functions.checked(value), column.max_digits, column.decimal_places)
     return value
 
 
@@ -74,8 +75,8 @@ def assigned_expression(field: Any, expression: Any) -> Any:
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":
-            size = ("NULL" if each is None else each for each in (column.max_digits, column.decimal_places))
-            return fill("pg1_decimal_store({{0}}, {}, {})".format(*size), decimals.to_decimal(node, compiler))
+            size = map(decimals.literal, (column.max_digits, column.decimal_places))
+            return call("pg1_decimal_store", decimals.to_decimal(node, compiler), *size)
         if types.type_of(node) == types.UNKNOWN and target.kind in {"duration", "binary"}:
             return ordinary(node, compiler)
         sql = casts.convert(node, compiler, target)

@@ -26,11 +26,13 @@ from .functions.decimals import from_sqlite
 
 
 def _decimal(places: int | None, value: Any, _expression: Any, _connection: Any) -> Any:
+    if value is None:
+        return None
     try:
-        found = None if value is None else from_sqlite(value, places)
+        found = from_sqlite(value, places)
     except exceptions.DataError as error:
         raise DataError(*error.args) from None
-    return found if found or found is None else found.copy_abs()
+    return found or found.copy_abs()  # zero has no sign
 
 
 def _timestamp(value: Any, _expression: Any, _connection: Any) -> Any:
@@ -85,8 +87,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         """Join a UUID with its text, as in a generic relation. The joined table's column keeps its index."""
         lhs, rhs = super().prepare_join_on_clause(lhs_table, lhs_field, rhs_table, rhs_field)
         kinds = types.type_of_field(lhs_field).kind, types.type_of_field(rhs_field).kind
-        write = _as_stored_uuid if kinds == ("text", "uuid") else as_text if kinds == ("uuid", "text") else None
-        return lhs if write is None else Rewritten(lhs, write), rhs
+        if kinds == ("text", "uuid"):
+            return Rewritten(lhs, _as_stored_uuid), rhs
+        if kinds == ("uuid", "text"):
+            return Rewritten(lhs, as_text), rhs
+        return lhs, rhs
 
     def get_db_converters(self, expression):
         """Return the converters for the type that PostgreSQL would send, whatever type the expression declares."""

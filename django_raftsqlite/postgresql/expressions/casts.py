@@ -60,10 +60,10 @@ def as_text(node: Any, compiler: Any) -> Sql:
 
 def as_float(node: Any, compiler: Any) -> Sql:
     """Return a number as a float."""
-    if types.number_of(node) is None and decimals.is_computed(node):
-        return call("pg1_float", decimals.exact(node, compiler))
     if (constant := types.number_of(node)) is not None:
         return "%s", [float(constant)]
+    if decimals.is_computed(node):
+        return call("pg1_float", decimals.exact(node, compiler))
     return _parsed(node, compiler, types.FLOAT) or fill("CAST({0} AS REAL)", ordinary(node, compiler))
 
 
@@ -79,7 +79,9 @@ def _as_integer(node: Any, compiler: Any, target: Type) -> Sql:
 
 def within(bits: int) -> str:
     """Return the SQL that tests a range. For 64 bits, the range excludes the floats to which SQLite overflows."""
-    return f"BETWEEN {-(1 << bits - 1) + (bits == 64)} AND {(1 << bits - 1) - 1}"
+    greatest = 2 ** (bits - 1) - 1
+    least = -greatest if bits == 64 else -greatest - 1
+    return f"BETWEEN {least} AND {greatest}"
 
 
 def _parsed(node: Any, compiler: Any, target: Type) -> Sql | None:
@@ -152,8 +154,9 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
         # ORDER BY would take a bare integer for the position of a column.
         return fill("CAST({0} AS INTEGER)", sql) if isinstance(source, models.Value) and target.bits else sql
     field = types.column_field(node.output_field)
-    length = None if isinstance(field, models.TextField) else field.max_length
-    return fill("CAST({0} AS TEXT)" if length is None else f"substr({{0}}, 1, {length:d})", sql)
+    if isinstance(field, models.TextField) or field.max_length is None:
+        return fill("CAST({0} AS TEXT)", sql)
+    return fill(f"substr({{0}}, 1, {field.max_length:d})", sql)
 
 
 def without_midnight(node: Any, compiler: Any) -> Sql:
@@ -181,13 +184,10 @@ def _choice(node: Any, compiler: Any) -> Sql:
     # These two skip NULL, so NULL becomes a value that never wins.
     # SQLite sorts minus infinity first, and a blob last.
     greatest = isinstance(node, functions.Greatest)
-    parts = [
-        argument(each, compiler, as_address if target.kind == "inet" else ordinary)
-        for each in copy.source_expressions
-    ]
+    write = as_address if target.kind == "inet" else ordinary
+    parts = [argument(each, compiler, write) for each in copy.source_expressions]
     if target.kind in {"float", "binary", "other"}:
-        return call("pg1_extreme", (str(int(greatest)), []), *parts)
+        return call("pg1_extreme", decimals.literal(greatest), *parts)
     function, neutral = ("max", "-9e999") if greatest else ("min", "x''")
-    return fill(
-        f"nullif({{0}}, {neutral})", call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in parts))
-    )
+    parts = [fill(f"ifnull({{0}}, {neutral})", each) for each in parts]
+    return fill(f"nullif({{0}}, {neutral})", call(function, *parts))

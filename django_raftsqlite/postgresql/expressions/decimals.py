@@ -63,7 +63,12 @@ def exact(node: Any, compiler: Any) -> Sql:
     found, sql = type_of(node), ordinary(node, compiler)
     if found.kind != "numeric":
         return sql
-    return fill(f"pg1_decimal({{0}}, {'NULL' if found.places is None else found.places})", sql)
+    return call("pg1_decimal", sql, literal(found.places))
+
+
+def literal(number: int | None) -> Sql:
+    """Return a number of digits, or a flag, as SQL."""
+    return "NULL" if number is None else str(int(number)), []
 
 
 def exact_text(node: Any, compiler: Any) -> Sql:
@@ -141,10 +146,8 @@ def _term(node: Any, compiler: Any) -> _Term | None:
         size = abs(float(constant))
         return _Term((f"({float(constant)!r})", []), (repr(size), []), size, found.places) if size < 1e18 else None
     if isinstance(node, Col) or (type(node) is Ref and not is_computed(node)):
-        sql, field = ordinary(node, compiler), types.column_field(node.output_field)
-        digits = getattr(field, "max_digits", None) if isinstance(getattr(node, "source", node), Col) else None
-        bound = 2.0 ** (found.bits - 1) if found.bits else 10.0 ** min((digits or 99) - found.places, 30)
-        return _Term(sql, fill("abs({0} + 0.0)", sql), bound, found.places)
+        sql = ordinary(node, compiler)
+        return _Term(sql, fill("abs({0} + 0.0)", sql), _column_bound(node, found.bits, found.places), found.places)
     if type(node) is functions.Round and not is_customized(node):
         return _round_term(_term(types.operands(node)[0], compiler), number_of(node.source_expressions[1]))
     if type(node) is not CombinedExpression or found.kind != "numeric" or node.connector not in {"+", "-", "*"}:
@@ -153,15 +156,29 @@ def _term(node: Any, compiler: Any) -> _Term | None:
     return _combine(first, node.connector, first and _term(node.rhs, compiler))
 
 
+def _column_bound(node: Any, bits: int, places: int) -> float:
+    """Return the greatest absolute value of a column. Only a table's column keeps to its ``max_digits``."""
+    if bits:
+        return 2.0 ** (bits - 1)
+    digits = getattr(types.column_field(node.output_field), "max_digits", None)
+    if not digits or not isinstance(getattr(node, "source", node), Col):
+        return 1e30
+    return 10.0 ** min(int(digits) - places, 30)
+
+
 def _combine(first: _Term | None, symbol: str, second: _Term | None) -> _Term | None:
     if first is None or second is None or first.operands + second.operands > _MAX_TERMS:
         return None
-    product = symbol == "*"
-    places = first.places + second.places if product else max(first.places, second.places)
+    if symbol == "*":
+        places, bound = first.places + second.places, first.bound * second.bound
+        size = fill("({0} * {1})", first.size, second.size)
+    else:
+        places, bound = max(first.places, second.places), first.bound + second.bound
+        size = fill("({0} + {1})", first.size, second.size)
+    if places > _SAFE_DIGITS:
+        return None
     value = fill(f"({{0}} {symbol} {{1}})", first.value, second.value)
-    size = fill(f"({{0}} {'*' if product else '+'} {{1}})", first.size, second.size)
-    bound = first.bound * second.bound if product else first.bound + second.bound
-    return _Term(value, size, bound, places, first.operands + second.operands) if places <= _SAFE_DIGITS else None
+    return _Term(value, size, bound, places, first.operands + second.operands)
 
 
 def _round_term(term: _Term | None, places: Any) -> _Term | None:
@@ -223,8 +240,8 @@ def _filtered(aggregate: Sql, *conditions: Sql | None) -> Sql:
 def _total(term: _Term, slow: Sql, condition: Sql | None) -> Sql:
     """Return the exact sum of a term. SQLite adds the small values as integers, and Python adds the others."""
     scaled, large = fill("CAST({0} AS INTEGER)", _scaled(term)), _is_large(term)
-    if term.operands == 1 and not term.places:
-        scaled = term.value if term.bound <= 2**63 else scaled
+    if term.operands == 1 and not term.places and term.bound <= 2**63:
+        scaled = term.value
     small = _filtered(call("sum", scaled), large and fill("NOT {0}", large), condition)
     rest = ("NULL", []) if large is None else _filtered(call("pg1_decimal_sum", slow), large, condition)
     return fill(f"pg1_decimal_total({{0}}, {term.places}, {{1}})", small, rest)
@@ -254,7 +271,7 @@ def _exact_aggregate(node: Any, compiler: Any) -> Sql:
     assert square is not None
     squares = _total(square, call("pg1_decimal_multiply", slow, slow), condition)
     function = "pg1_decimal_stddev" if isinstance(node, models.StdDev) else "pg1_decimal_variance"
-    return call(function, count, total, squares, (str(int(node.function.endswith("SAMP"))), []))
+    return call(function, count, total, squares, literal(node.function.endswith("SAMP")))
 
 
 # ---- exact forms
@@ -271,7 +288,7 @@ def _exact_choice(node: Any, compiler: Any) -> Sql:
         parts = [argument(each, compiler, exact_text) for each in node.source_expressions]
         if isinstance(node, functions.NullIf):
             return fill(NO_COLLATION, fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
-        return call("pg1_decimal_extreme", (str(int(isinstance(node, functions.Greatest))), []), *parts)
+        return call("pg1_decimal_extreme", literal(isinstance(node, functions.Greatest)), *parts)
     found: Sql = types.with_branches(node, lambda each: Rewritten(each, exact)).as_sql(compiler, compiler.connection)
     return found
 
@@ -283,8 +300,7 @@ def _exact_subquery(node: Any, compiler: Any) -> Sql:
 
 
 def _exact_reference(node: Any, compiler: Any) -> Sql:
-    sql = node.as_sql(compiler, compiler.connection)
-    return fill(f"pg1_decimal({{0}}, {'NULL' if (places := type_of(node).places) is None else places})", sql)
+    return call("pg1_decimal", node.as_sql(compiler, compiler.connection), literal(type_of(node).places))
 
 
 def _exact_cast(node: Any, compiler: Any) -> Sql:

@@ -30,10 +30,8 @@ _MATHEMATICS: Final[dict[type, str]] = {
 
 
 def _on_integers(nodes: list[Any], symbol: str, first: Sql, second: Sql, target: Type) -> Sql:
-    fast, slow = (
-        f"({{0}} {symbol} {{1}})",
-        f"pg1_integer({{0}}, '{symbol.replace('%%', 'mod')}', {{1}}, {target.bits})",
-    )
+    name = symbol.replace("%%", "mod")
+    fast, slow = f"({{0}} {symbol} {{1}})", f"pg1_integer({{0}}, '{name}', {{1}}, {target.bits})"
     divides = symbol in {"/", "%%"}
     if symbol == "#":
         return call("BITXOR", first, second)
@@ -53,7 +51,8 @@ def _on_floats(nodes: list[Any], symbol: str, first: Sql, second: Sql) -> Sql:
     fast, slow = f"({{0}} {symbol} {{1}})", f"pg1_float({{0}}, '{symbol}', {{1}})"
     if not is_repeatable(nodes, first, second):
         return fill(slow, first, second)
-    usual = f"abs({fast}) BETWEEN {'0' if symbol in '+-' else '1e-300'} AND 1e308"
+    least = "0" if symbol in {"+", "-"} else "1e-300"  # only a product or a quotient can underflow
+    usual = f"abs({fast}) BETWEEN {least} AND 1e308"
     return fill(f"CASE WHEN {usual} THEN {fast} WHEN {{0}} NOTNULL AND {{1}} NOTNULL THEN {slow} END", first, second)
 
 
@@ -65,9 +64,14 @@ def _operator(node: Any, compiler: Any) -> Sql | None:
         return None
     if target == FLOAT and float4.is_real(node):
         return None
-    write = as_float if target == FLOAT else lambda each, compiler: ordinary(coerced(each, target), compiler)
-    parts = [argument(each, compiler, write) if is_function else write(each, compiler) for each in nodes]
-    symbol = "%%" if is_function else node.connector
+
+    def write(operand: Any, compiler: Any) -> Sql:
+        return as_float(operand, compiler) if target == FLOAT else ordinary(coerced(operand, target), compiler)
+
+    if is_function:
+        symbol, parts = "%%", [argument(each, compiler, write) for each in nodes]
+    else:
+        symbol, parts = node.connector, [write(each, compiler) for each in nodes]
     if target == FLOAT:
         return _on_floats(nodes, symbol, parts[0], parts[1])
     return _on_integers(nodes, symbol, parts[0], parts[1], target)

@@ -51,9 +51,7 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
     if symbol in {"+", "-"} and (left, right) == ("date", "integer"):
         return fill(f"substr(pg1_shift({{0}}, {symbol}{DAY} * {{1}}), 1, 10)", first, second)
     if symbol in {"+", "-"} and right == "duration" and left in {"time", *MOMENTS}:
-        slow = fill(f"pg1_shift{'_time' * (left == 'time')}({{0}}, {symbol}({{1}}))", first, second)
-        quick = left != "time" and is_repeatable(nodes, first) and _shifted(first, symbol, nodes[1], slow)
-        return quick or slow
+        return _shifted(nodes, first, symbol, second)
     if symbol in {"+", "-"} and left == right == "duration":
         return fill(f"({{0}} {symbol} {{1}})", first, second)
     if left == right == "time" or not {left, right}.isdisjoint(("unknown", "other")):
@@ -61,11 +59,16 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
     raise refusal(f"{left} {symbol} {right}", "Convert one operand, or compute the value in Python.")
 
 
-def _shifted(moment: Sql, symbol: str, duration: Any, slow: Sql) -> Sql | None:
-    """Let SQLite add a constant of whole seconds, except near the years that Python cannot hold."""
-    value = getattr(duration, "value", None)
-    if not isinstance(value, timedelta) or value.microseconds or abs(value.days) > 300_000:
-        return None
+def _shifted(nodes: list[Any], moment: Sql, symbol: str, duration: Sql) -> Sql:
+    """Add or subtract a duration. SQLite does so for whole seconds, except near the years that Python cannot hold."""
+    if type_of(nodes[0]).kind == "time":
+        return fill(f"pg1_shift_time({{0}}, {symbol}({{1}}))", moment, duration)
+    slow = fill(f"pg1_shift({{0}}, {symbol}({{1}}))", moment, duration)
+    value = getattr(nodes[1], "value", None)
+    if not isinstance(value, timedelta) or not is_repeatable(nodes, moment):
+        return slow
+    if value.microseconds or abs(value.days) > 300_000:
+        return slow
     seconds = int(value.total_seconds()) * (-1 if symbol == "-" else 1)
     quick = f"datetime(substr({{0}}, 1, 19), '{seconds:+d} seconds') || substr({{0}}, 20)"
     return fill(f"CASE WHEN {{0}} BETWEEN '1000-' AND '9000-' THEN {quick} ELSE {{1}} END", moment, slow)
@@ -104,13 +107,15 @@ def _is_zoned(node: Any) -> bool:
 
 @translates(functions.Extract, TruncBase)
 def _part(node: Any, compiler: Any) -> Sql | None:
-    name = str(node.lookup_name).lower() if isinstance(node, functions.Extract) else None
-    if name == "epoch":
-        return fill("({0} / 1e6)", _microseconds(node, compiler))
-    if name is not None and name not in _PARTS:
-        raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
-    if name is not None and type_of(node.lhs) == DURATION:
-        return fill(f"pg1_duration_part('{name}', {{0}}, {is_difference(node.lhs):d})", ordinary(node.lhs, compiler))
+    if isinstance(node, functions.Extract):
+        name = str(node.lookup_name).lower()
+        if name == "epoch":
+            return fill("({0} / 1e6)", _microseconds(node, compiler))
+        if name not in _PARTS:
+            raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
+        if type_of(node.lhs) == DURATION:
+            signed = is_difference(node.lhs)
+            return fill(f"pg1_duration_part('{name}', {{0}}, {signed:d})", ordinary(node.lhs, compiler))
     copy = node.copy()
     if (local := _local_time(node, compiler)) is not None:
         copy.tzinfo = compiler.connection.timezone
