@@ -28,3 +28,10 @@ BOOKKEEPING = re.compile(
     re.VERBOSE,
 )
 """The pattern of the services' statements that still run on a full disk, although they delete nothing."""
+
+INVERTED = "raftsqlite_inverted"
+"""The prefix of the inverted indexes' tables and triggers.
+
+The triggers only note a written row's primary key, in bounded time, and so count as no triggers. The tables take no
+row locks, and are in no footprint and no logical copy. Apply's digest covers them like any other table.
+"""
