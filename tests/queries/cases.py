@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from django.contrib.contenttypes.models import ContentType
-from django.db import NotSupportedError, transaction
+from django.db import transaction
 
 from . import features  # noqa: F401 - adds the templates and tables
 from .databases import Answer, Databases, answer_of, as_default, rolled_back
-from .differences import Difference, listed_kind
+from .differences import Difference, is_listed_refusal, listed_kind
 from .features.base import ITEM_TYPE, SHELF_TYPE
 from .grammar import BASE, NAMES, Grammar, Tree
 from .tables import SEEDS_PER_DATASET, TABLES, Table
@@ -86,17 +86,16 @@ class Runner:
         expected, seen = self._answers(case, case.tree.code, writes=case.tree.symbol == "any.write")
         if expected == seen:
             kind = EQUAL if expected.error is None else EQUAL_ERROR
-        elif isinstance(seen.error, NotSupportedError):
+        elif is_listed_refusal(seen.error):
             kind = REFUSED
         else:
-            others = partial(self._answers, case), partial(self._with_written_joins, case)
+            others = partial(self._answers, case), partial(self._on_postgresql, case)
             kind = listed_kind(Difference(case.tree, expected, seen, *others)) or FAILURE
         return Outcome(case, kind, expected, seen)
 
-    def _with_written_joins(self, case: Case) -> Answer:
+    def _on_postgresql(self, case: Case, change: AbstractContextManager[Any]) -> Answer:
         connection = self.databases.postgresql
-        with as_default(connection), rolled_back(), connection.cursor() as cursor:
-            cursor.execute("SET LOCAL join_collapse_limit = 1")
+        with as_default(connection), rolled_back(), change:
             return self._answer(connection, case, case.tree.code, case.tree.symbol == "any.write")
 
     def _answers(self, case: Case, code: str, writes: bool = False) -> tuple[Answer, Answer]:

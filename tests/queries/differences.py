@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from decimal import Decimal
 from functools import cached_property
 from typing import Any
+from unittest.mock import patch
 
 from django.core.exceptions import FieldError
-from django.db import DataError, IntegrityError, NotSupportedError, ProgrammingError
+from django.db import DataError, IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection
+from django.db.models import Aggregate, CharField, FloatField, Func
 
 from .databases import Answer
 from .grammar import Tree
@@ -27,8 +30,15 @@ class Difference:
     seen: Answer
     answers: Callable[[str], tuple[Answer, Answer]]
     """Runs other code on the same rows, on PostgreSQL and here."""
-    with_written_joins: Callable[[], Answer]
-    """Runs the case on PostgreSQL again, which then joins the tables in the order of the SQL."""
+    on_postgresql: Callable[[AbstractContextManager[Any]], Answer]
+    """Runs the case on PostgreSQL again, within a context that changes how it is asked."""
+
+    def vanishes_with(self, change: AbstractContextManager[Any]) -> bool:
+        """Return whether PostgreSQL gives our answer once the suspected cause of the difference is removed."""
+        again = replace(self, expected=self.on_postgresql(change))
+        if again.expected == self.expected:
+            return False
+        return again.expected == self.seen or _has_close_floats(again) or _equal_decimals(again)
 
     @cached_property
     def parts(self) -> list[tuple[Tree, Answer, Answer]]:
@@ -92,8 +102,76 @@ def listed(name: str) -> Callable[[Rule], Rule]:
     return lambda rule: RULES.setdefault(name, rule)
 
 
+REFUSALS = {
+    "with a filter in a frame that begins after": "in a window frame that begins after the current row",
+    r"Extract\(\.\.\., '(?!(epoch|(iso_)?(year|week_day)|quarter|month|week|day|hour|minute|second)')": (
+        "`Extract` of a part that has no class in Django"
+    ),
+    "a part or the text of a computed duration": "The parts or the text of a summed or scaled duration",
+    "a cast from text to duration": "a cast from text to a duration",
+    "cannot have a collating element": "collating elements",
+    "cannot have this form: look-behind requires fixed-width": "a lookbehind of varying length",
+    "cannot have a back reference while it ignores case": "a back reference that ignores case",
+}
+"""For a pattern in the message of a refusal, its words under "What is refused" in docs/postgresql.md."""
+
+_REJECTED_BY_SQLITE = re.compile(r"misuse of (aggregate|window function)")
+
+
+def is_listed_refusal(error: Exception | None) -> bool:
+    return isinstance(error, NotSupportedError) and any(re.search(each, str(error)) for each in REFUSALS)
+
+
+def _is_crash(error: Exception | None) -> bool:
+    """Return whether an error is an accident, such as a Python exception or malformed SQL."""
+    if isinstance(error, OperationalError):
+        return not _REJECTED_BY_SQLITE.search(str(error))
+    return not isinstance(error, DataError | IntegrityError | NotSupportedError | None)
+
+
 def listed_kind(difference: Difference) -> str | None:
+    """Return the name of the listed difference that explains a case, if there is one."""
+    error = difference.seen.error
+    if _is_crash(error) or (isinstance(error, NotSupportedError) and not _invalid_on_postgresql(difference)):
+        return None
     return next((name for name, rule in RULES.items() if rule(difference)), None)
+
+
+@contextmanager
+def _written_joins() -> Iterator[None]:
+    with connection.cursor() as cursor:
+        cursor.execute("SET LOCAL join_collapse_limit = 1")
+    yield
+
+
+@contextmanager
+def _weekdays_in_parentheses() -> Iterator[None]:
+    original = connection.ops.date_extract_sql
+
+    def extract(*arguments: Any) -> tuple[str, Any]:
+        sql, params = original(*arguments)
+        return f"({sql})", params
+
+    with patch.object(connection.ops, "date_extract_sql", extract):
+        yield
+
+
+@contextmanager
+def _ids_of_64_bits() -> Iterator[None]:
+    ranges = connection.ops.integer_field_ranges
+    with patch.dict(ranges, AutoField=ranges["BigAutoField"]):
+        yield
+
+
+def _aggregates_without_overflow() -> AbstractContextManager[Any]:
+    def as_postgresql(node: Any, compiler: Any, database: Any) -> Any:
+        source, *others = node.get_source_expressions()
+        if node.name in {"Sum", "Avg", "StdDev", "Variance"} and isinstance(source.output_field, FloatField):
+            node = node.copy()
+            node.set_source_expressions([Func(source, template="(%(expressions)s)::text::numeric"), *others])
+        return node.as_sql(compiler, database)
+
+    return patch.object(Aggregate, "as_postgresql", as_postgresql, create=True)
 
 
 @listed("Queries that PostgreSQL rejects")
@@ -138,11 +216,10 @@ def _slips(difference: Difference) -> bool:
     which cuts a long text, and selects 0 for a condition that it knows to be false.
     """
     code = difference.tree.code
-    for day in (re.escape(each.code) for each in difference.tree.walk() if each.code.startswith("ExtractWeekDay(")):
-        if re.search(rf"[-*/%] {day}|{day} [*/%]", code):
-            return True
-    if "bulk_update(" in code and "value too long" in str(difference.seen.error):
+    if "ExtractWeekDay(" in code and difference.vanishes_with(_weekdays_in_parentheses()):
         return True
+    if "bulk_update(" in code and "value too long" in str(difference.seen.error):
+        return difference.vanishes_with(patch.object(CharField, "cast_db_type", return_value="varchar"))
     drops_a_part = re.search(r"Case\(|union\(", code) and re.search(r"id__in=\[\]|none\(\)", code)
     if drops_a_part and difference.differs_only(_same_in_a_wider_type):
         return True
@@ -150,8 +227,7 @@ def _slips(difference: Difference) -> bool:
     return difference.differs_only(lambda left, right: repr(left) == "0" and repr(right) in nothing)
 
 
-@listed("The last digits of a float")
-def _last_digits(difference: Difference) -> bool:
+def _has_close_floats(difference: Difference) -> bool:
     def close(left: Any, right: Any) -> bool:
         if type(left) is type(right) is timedelta and re.search(r"Avg\(|[*/] ", difference.tree.code):
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
@@ -161,16 +237,20 @@ def _last_digits(difference: Difference) -> bool:
         tolerance = 1e-9 if re.search(r"StdDev\(|Variance\(", difference.tree.code) else 1e-13
         return type(left) is type(right) is float and math.isclose(left, right, rel_tol=tolerance)
 
+    return difference.differs_only(close)
+
+
+@listed("The last digits of a float")
+def _last_digits(difference: Difference) -> bool:
     overflows = "out of range: overflow" in str(difference.expected.error) and difference.seen.error is None
-    sums_floats = any(each.symbol.startswith(("float.aggregate", "window")) for each in difference.tree.walk())
-    return difference.differs_only(close) or (overflows and sums_floats)
+    return _has_close_floats(difference) or (overflows and difference.vanishes_with(_aggregates_without_overflow()))
 
 
 @listed("`Now()` counts milliseconds, and an automatic id has 64 bits")
 def _wide_ids(difference: Difference) -> bool:
     """Django drops a comparison with a number beyond a field's range, and with it the test for NULL."""
     beyond = re.search(r"(id|parent)__[gl]te?=(3000000000|-?2\*\*[0-9]+)", difference.tree.code)
-    return bool(beyond) and difference.expected.error is None and difference.seen.error is None
+    return bool(beyond) and difference.vanishes_with(_ids_of_64_bits())
 
 
 @listed("Errors in values that the answer does not need")
@@ -186,7 +266,7 @@ def _order_of_evaluation(difference: Difference) -> bool:
     if not any(isinstance(error, DataError) for error in errors):
         return False
     if difference.seen.error is None and (
-        difference.fails_for_other_rows() or difference.with_written_joins() == difference.seen
+        difference.fails_for_other_rows() or difference.on_postgresql(_written_joins()) == difference.seen
     ):
         return True
     if {type(error) for error in errors} == {DataError, IntegrityError} and difference.fails_both_ways():

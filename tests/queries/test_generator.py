@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
+from django.db import DataError, NotSupportedError, OperationalError
 
 from tests.support.seeds import choose_seed
 
-from .cases import EQUAL, FAILURE, Runner
-from .databases import Databases
-from .differences import RULES
+from .cases import EQUAL, FAILURE, REFUSED, Case, Runner
+from .databases import Answer, Databases
+from .differences import REFUSALS, RULES
+from .grammar import BASE, Template, Tree
 from .tables import SEEDS_PER_DATASET
+
+MANUAL = (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -38,5 +43,51 @@ def test_the_comparison_rejects_the_answers_of_sqlite(runner: Runner) -> None:
 
 @pytest.mark.parametrize("name", RULES)
 def test_the_manual_lists_each_accepted_difference(name: str) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text()
-    assert f"| {name}" in page.partition("## What differs")[2].replace("**", "")
+    assert f"| {name}" in MANUAL.partition("## What differs")[2].replace("**", "")
+
+
+@pytest.mark.parametrize("words", REFUSALS.values())
+def test_the_manual_lists_each_accepted_refusal(words: str) -> None:
+    assert words in MANUAL.partition("## What is refused")[2].partition("\n## ")[0]
+
+
+REJECTED = "Item.objects.aggregate(Sum('name'))"
+WEEKDAY = "Item.objects.order_by('id').values_list(2 * ExtractWeekDay('day'))"
+WIDE_ID = "Item.objects.filter(parent__id__lt=3000000000).count()"
+OVERFLOW = "Item.objects.aggregate(x=Avg(Cast('id', FloatField()) * 1e200))"
+TOO_LONG = "Item.objects.bulk_update([Item(id=1, code='abcdefg')], ['code'])"
+
+
+def _kind(runner: Runner, code: str) -> str:
+    symbol = "any.write" if "update(" in code else "any.query"
+    return runner.run(Case(0, Tree(Template(BASE, symbol, code, 1, leaf=True)))).kind
+
+
+def test_a_listed_refusal_passes(runner: Runner) -> None:
+    assert _kind(runner, "Item.objects.values_list(Extract('start', 'century'))") == REFUSED
+
+
+@pytest.mark.parametrize("code", [REJECTED, WEEKDAY, WIDE_ID, OVERFLOW, TOO_LONG])
+def test_a_listed_difference_passes(runner: Runner, code: str) -> None:
+    assert _kind(runner, code) in RULES
+
+
+@pytest.mark.parametrize(
+    ("code", "planted"),
+    [
+        ("Item.objects.aggregate(Sum('price'))", NotSupportedError("Sum is not supported")),
+        (REJECTED, KeyError("text")),
+        (REJECTED, OperationalError("user-defined function raised exception")),
+        (WEEKDAY, [[99]]),
+        (WIDE_ID, 99),
+        (OVERFLOW, {"x": 1e200}),
+        (TOO_LONG.replace("abcdefg", "abc"), DataError("value too long")),
+    ],
+)
+def test_no_excuse_covers_another_refusal_a_crash_or_a_wrong_value(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, code: str, planted: Any
+) -> None:
+    original = runner._answer
+    wrong = Answer(repr(planted), **{"error" if isinstance(planted, Exception) else "value": planted})
+    monkeypatch.setattr(runner, "_answer", lambda on, *rest: wrong if on.vendor == "sqlite" else original(on, *rest))
+    assert _kind(runner, code) == FAILURE

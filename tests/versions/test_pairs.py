@@ -29,6 +29,8 @@ INTERPRETER = (
     "tests/unit/raft/test_thread.py",
     "tests/cluster/test_users.py",
 )
+# The translations use Django's private API, and the other tests run on the oldest series.
+TRANSLATIONS = ("tests/queries/test_generator.py::test_random_queries_give_the_answers_of_postgresql",)
 
 
 def _passes(pair: Pair, tests: Sequence[str], output: Path) -> None:
@@ -93,4 +95,4 @@ def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequ
 
 @pytest.mark.timeout(600)
 def test_our_tests_pass_on_the_newest_python_that_is_declared(tmp_path: Path) -> None:
-    _passes(replace(NEWEST, python=newest_python()), INTERPRETER, tmp_path / "output")
+    _passes(replace(NEWEST, python=newest_python()), INTERPRETER + TRANSLATIONS, tmp_path / "output")
