@@ -1,11 +1,21 @@
-"""The similarities of PostgreSQL's extension pg_trgm (https://www.postgresql.org/docs/15/pgtrgm.html)."""
+"""The similarities of PostgreSQL's extension pg_trgm (https://www.postgresql.org/docs/15/pgtrgm.html).
+
+The similarity of two texts is the number of distinct trigrams that both have, divided by the number that either has.
+
+Word similarity is the highest similarity of the search text to a window that moves over the other text's trigrams.
+The window ends at each shared trigram in turn. Its start never moves back: it goes to the earliest place that gives
+the highest similarity for that end. In the strict form, the window holds whole words, and ends at each word in turn.
+
+These definitions are PostgreSQL's; see ``data/LICENSE.postgresql``.
+"""
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
+from bisect import bisect_left
+from collections.abc import Iterator
 from functools import lru_cache, partial
-from itertools import chain, islice
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from ...exceptions import OperationalError
@@ -44,10 +54,7 @@ def similarity(text: str, searched: str) -> float:
 
 
 def word_similarity(searched: str, text: str, threshold: str = "0", *, whole_words: bool = False) -> float:
-    """Return the similarity of ``searched`` to the most similar extent of ``text``, or 0 if below ``threshold``.
-
-    As in PostgreSQL, the search is greedy: the extent's end moves on, and its start follows whenever that pays.
-    """
+    """Return the word similarity of ``searched`` to ``text``, or 0 if it is below ``threshold``."""
     if len(searched) > MAX_SEARCHED_LENGTH:
         raise OperationalError(f"word similarity takes a search text of at most {MAX_SEARCHED_LENGTH} characters")
     wanted = _cached_trigrams(searched)
@@ -55,43 +62,48 @@ def word_similarity(searched: str, text: str, threshold: str = "0", *, whole_wor
     present = wanted.intersection(sequence)
     if not present or real(len(present) / len(wanted)) < float(threshold):
         return 0.0
-    best, common = 0.0, 0
-    extent: dict[str, int] = {}  # the last place of each trigram in the extent, in the order of those places
-    word_starts: list[int] | None = [] if whole_words else None
-    for place, trigram in enumerate(sequence):
-        is_wanted = trigram in present
-        if word_starts is None and not (is_wanted or extent):
+    best = real(max(_windows(sequence, wanted, whole_words)))
+    return best if best >= float(threshold) else 0.0
+
+
+def _windows(sequence: list[str], wanted: set[str], whole_words: bool) -> Iterator[float]:
+    """Yield the similarity of each window.
+
+    A window has a trigram if it has that trigram's latest occurrence, so two sorted lists of those places give the
+    similarity for any start. With ``whole_words``, all trigrams of a word have the same place.
+    """
+    latest: dict[str, int] = {}
+    shared: list[int] = []
+    others: list[int] = []
+    start = place = 0
+    for trigram in sequence:
+        if not (shared or whole_words or trigram in wanted):
+            continue  # no window begins before the first shared trigram
+        places = shared if trigram in wanted else others
+        if trigram in latest and latest[trigram] >= start:
+            del places[bisect_left(places, latest[trigram])]
+        places.append(place)
+        latest[trigram] = place
+        if whole_words and trigram[2] != " ":
             continue
-        if word_starts is not None and trigram[1] == " ":
-            word_starts.append(place)
-        if extent.pop(trigram, None) is None and is_wanted:
-            common += 1
-        extent[trigram] = place
-        if common and (trigram[2] == " " if whole_words else is_wanted):
-            share, common = _shorten(extent, wanted, common, word_starts)
-            best = max(best, share)
-    return real(best) if real(best) >= float(threshold) else 0.0
+        if shared and (whole_words or places is shared):
+            best, start = _best_start(shared, others, len(wanted))
+            del shared[: bisect_left(shared, start)]
+            yield best
+        place += 1
 
 
-def _shorten(
-    extent: dict[str, int], wanted: set[str], common: int, word_starts: list[int] | None
-) -> tuple[float, int]:
-    """Cut an extent to its most similar tail. Return the tail's similarity, and its number of wanted trigrams."""
-    total = len(wanted) + len(extent) - common
-    share, cut, kept, previous = common / total, 0, common, -1
-    for count, (trigram, place) in enumerate(extent.items()):
-        if common / total > share and (
-            word_starts is None or word_starts[bisect_right(word_starts, place) - 1] > previous
-        ):
-            share, cut, kept = common / total, count, common
-        previous = place
-        if trigram not in wanted:
-            total -= 1
-        elif (common := common - 1) / len(wanted) <= share:
+def _best_start(shared: list[int], others: list[int], wanted: int) -> tuple[float, int]:
+    """Return the highest similarity of a window, and its start. Only a shared trigram is worth starting at."""
+    best, start = 0.0, 0
+    for skipped, place in enumerate(shared):
+        both = len(shared) - skipped
+        if both / wanted <= best:
             break
-    for trigram in list(islice(extent, cut)):
-        del extent[trigram]
-    return share, kept
+        either = wanted + len(others) - bisect_left(others, place)
+        if both / either > best:
+            best, start = both / either, place
+    return best, start
 
 
 def register(registry: FunctionRegistry) -> None:

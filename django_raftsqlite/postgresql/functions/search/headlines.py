@@ -1,4 +1,16 @@
-"""The function ts_headline, which chooses excerpts as PostgreSQL 15 does, and marks the query's words in them."""
+"""The function ts_headline, which chooses excerpts of a document, and marks the query's words in them.
+
+A *hit* is a token that matches a term. A *cover* is the shortest run of tokens from a hit that satisfies the query.
+A *good end* is a hit, or a word that is no number and has more than ShortWord bytes.
+
+- By default, each cover is fitted to between MinWords and MaxWords, at good ends if possible. The headline is the
+  first of the best: a whole cover counts most, then the number of hits, then a good end.
+- With MaxFragments, the covers are cut into pieces of MaxWords. Those with the most hits, and then the fewest words,
+  are taken unless they overlap. Each is padded towards MaxWords on both sides, as far as there are good ends.
+- Without a cover, the headline is the first MinWords words.
+
+These rules are those of PostgreSQL 15; see ``data/LICENSE.postgresql``.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from ....exceptions import DataError
 from . import queries
 from .configurations import configuration, is_too_long
-from .matching import Extent, too_many_matches
+from .matching import CoverFinder, too_many_matches
 from .parser import Kind, tokens
 from .queries import Query, Term
 from .vectors import MAX_POSITION
@@ -67,6 +79,15 @@ class _Token(NamedTuple):
     repeated: bool
 
 
+class _Piece(NamedTuple):
+    """A part of a cover that can become a fragment."""
+
+    first: int
+    last: int
+    hits: int
+    words: int
+
+
 def _read(config: str, text: str, query: Query | None) -> Iterator[_Token]:
     chosen, position, repeats = configuration(config), 0, 0
     terms = list(queries.terms(query))[::-1]
@@ -94,6 +115,12 @@ class _Document:
         self._tokens, self._query, self._options = found, query, options
         self._hits = [index for index, token in enumerate(found) if token.term and not token.repeated]
         self._words_before = [0, *accumulate(token.kind not in _UNCOUNTED for token in found)]
+        long_words = (
+            index
+            for index, token in enumerate(found)
+            if token.kind not in _POOR_ENDS and len(token.text.encode()) > options.short_word
+        )
+        self._good_ends = sorted([-1, *self._hits, *long_words, len(found)])  # with a bound on either side
 
     def _words(self, first: int, last: int) -> int:
         return self._words_before[last + 1] - self._words_before[first]
@@ -105,104 +132,89 @@ class _Document:
         """Return the token at which an excerpt from ``first`` has so many words, or else the last token."""
         return min(bisect_left(self._words_before, self._words_before[first] + words), len(self._tokens)) - 1
 
-    def _is_poor_end(self, index: int) -> bool:
-        token = self._tokens[index]
-        is_poor = token.kind in _POOR_ENDS or len(token.text.encode()) <= self._options.short_word
-        return is_poor and (token.term is None or token.repeated)
+    def _backward(self, last: int, words: int) -> int:
+        """Return the token from which an excerpt up to ``last`` has so many words, or else the first token."""
+        return max(bisect_right(self._words_before, self._words_before[last + 1] - words) - 1, 0)
+
+    def _good_end_from(self, index: int) -> int:
+        return self._good_ends[bisect_left(self._good_ends, index)]
+
+    def _good_end_until(self, index: int) -> int:
+        return self._good_ends[bisect_right(self._good_ends, index) - 1]
 
     def _covers(self) -> Iterator[tuple[int, int]]:
-        """Yield, for each matching token, the shortest excerpt from there that satisfies the query."""
+        """Yield the covers, except those that are far too long to be shown."""
         if self._query is None:
             return
         longest = max(10 * self._options.max_words, 100) * max(self._options.max_fragments, 1)
-        matching = [(index, token.term, token.position) for index, token in enumerate(self._tokens) if token.term]
-        extent = Extent(self._query)
-        for start, (first, _, _) in enumerate(matching):
-            extent.clear()
-            for last, term, position in matching[start : start + longest]:
-                if last - first >= longest:
-                    break
-                extent.add(term, position)
-                if extent.is_cover():
-                    yield first, last
-                    break
+        indexes = [index for index, token in enumerate(self._tokens) if token.term]
+        finder = CoverFinder(self._query, [(token.position, [token.term]) for token in self._tokens if token.term])
+        for count, first in enumerate(indexes):
+            if run := finder.shortest(range(count, bisect_left(indexes, first + longest))):
+                yield first, indexes[run[-1]]
 
-    def beginning(self) -> tuple[int, int]:
-        """Return the excerpt for a document without a match."""
-        return 0, self._forward(0, self._options.min_words) if self._options.min_words > 0 else -1
+    def _beginning(self) -> tuple[int, int]:
+        return 0, self._forward(0, self._options.min_words)
 
     def best(self) -> tuple[int, int]:
-        """Return the excerpt that holds a whole match, then has the most matching words, then ends well."""
-        best, score = self.beginning(), (False, -1, False)
-        for cover in self._covers():
-            first, last = self._around(*cover)
-            found = (last >= cover[1], len(self._hits_in(first, last)), not self._is_poor_end(last))
-            if found > score:
-                best, score = (first, last), found
-        return best
+        """Return the only excerpt of a headline without fragments."""
 
-    def _around(self, first: int, end: int) -> tuple[int, int]:
-        """Lengthen or shorten a cover to between MinWords and MaxWords."""
+        def merit(cover: tuple[int, int]) -> tuple[bool, int, bool]:
+            first, last = self._fitted(*cover)
+            return last >= cover[1], len(self._hits_in(first, last)), self._good_end_until(last) == last
+
+        cover = max(self._covers(), key=merit, default=None)
+        return self._fitted(*cover) if cover else self._beginning()
+
+    def _fitted(self, first: int, last: int) -> tuple[int, int]:
+        """Return the excerpt for a cover. It begins before the cover only if the document ends too soon."""
         least, most = self._options.min_words, self._options.max_words
         limit = self._forward(first, most)
-        last = min(end, limit)
-        if (words := self._words(first, last)) >= most:
-            index = min(last + 1, end)
-            while words > least and self._is_poor_end(index):
-                words -= self._words(index, index)
-                last = index = index - 1
-            return first, last
-        while last < limit and (self._is_poor_end(last) or self._words(first, last) < least):
-            last += 1
+        if self._words(first, last) >= most:
+            beyond = min(limit + 1, last)  # the words that may be given up are counted from here
+            earliest = self._backward(beyond, most - least) - 1
+            return first, min(max(self._good_end_until(beyond), earliest), limit)
+        last = min(self._good_end_from(max(last, self._forward(first, least))), limit)
         if self._words(first, last) < least:
-            while first > 0:
-                first -= 1
-                words = self._words(first, last)
-                if words >= most or (words >= least and not self._is_poor_end(first)):
-                    break
+            first = max(self._good_end_until(self._backward(last, least)), self._backward(last, most))
         return first, last
 
-    def _pieces(self) -> Iterator[tuple[int, int, int, int]]:
-        """Cut the covers into pieces of at most MaxWords. Yield the hits, words, first and last token of each."""
-        for start, end in self._covers():
-            first = start
-            while first <= end:
-                first = next(iter(self._hits_in(first, end)), end)
-                last = min(self._forward(first, self._options.max_words), end)
-                hits, words = self._hits_in(first, last), self._words(first, last)
-                if last + 1 < end:
-                    cut = next(reversed(self._hits_in(first, last + 1)), first)
-                    words, last = words - self._words(cut + 1, last + 1), cut
-                else:
-                    last = end
-                yield len(hits), words, first, last
-                first = last + 1
+    def _pieces(self, first: int, end: int) -> Iterator[_Piece]:
+        """Cut a cover into pieces that begin and end with hits.
+
+        A piece is measured up to MaxWords, but may end one token later. The words that it leaves out up to that token
+        are deducted.
+        """
+        while first <= end:
+            first = min(self._hits_in(first, end), default=end)
+            limit = min(self._forward(first, self._options.max_words), end)
+            beyond = min(limit + 1, end)
+            last = end if beyond == end else max(self._hits_in(first, beyond), default=first)
+            words = self._words(first, limit) - self._words(last + 1, beyond)
+            yield _Piece(first, last, len(self._hits_in(first, limit)), words)
+            first = last + 1
 
     def fragments(self) -> list[tuple[int, int]]:
-        """Return up to MaxFragments excerpts, preferring many matching words and then few other words."""
+        """Return up to MaxFragments excerpts, in the order of the document."""
+        pieces = [piece for cover in self._covers() for piece in self._pieces(*cover)]
         chosen: list[tuple[int, int]] = []
-        for _, words, first, last in sorted(self._pieces(), key=lambda piece: (-piece[0], piece[1])):
+        for piece in sorted(pieces, key=lambda piece: (-piece.hits, piece.words)):
             if len(chosen) >= self._options.max_fragments:
                 break
-            if all(last < start or first > end for start, end in chosen):
-                shown = [i for start, end in chosen for i in range(start, end + 1) if not self._tokens[i].repeated]
-                floor = max((index + 1 for index in shown if index < first), default=0)
-                ceiling = min((index for index in shown if index > last), default=len(self._tokens)) - 1
-                chosen.append(self._stretched(first, last, self._options.max_words - words, floor, ceiling))
-        return sorted(chosen) or [self.beginning()]
+            if all(piece.last < first or piece.first > last for first, last in chosen):
+                chosen.append(self._padded(piece, chosen))
+        return sorted(chosen) or [self._beginning()]
 
-    def _stretched(self, first: int, last: int, spare: int, floor: int, ceiling: int) -> tuple[int, int]:
-        """Add ``spare`` words to a piece, up to half of them before it, within the tokens that are still free."""
-        start, end = first, last
-        while start > floor and self._words(start, first - 1) < spare // 2:
-            start -= 1
-        while start < first and self._is_poor_end(start):
-            start += 1
-        while end < ceiling and self._words(start, first - 1) + self._words(last + 1, end) < spare:
-            end += 1
-        while end > last and self._is_poor_end(end):
-            end -= 1
-        return start, end
+    def _padded(self, piece: _Piece, chosen: list[tuple[int, int]]) -> tuple[int, int]:
+        """Return the excerpt for a piece. At most half of the padding comes before it, and no word is shown twice."""
+        shown = [i for first, last in chosen for i in range(first, last + 1) if not self._tokens[i].repeated]
+        floor = max((index + 1 for index in shown if index < piece.first), default=0)
+        ceiling = min((index for index in shown if index > piece.last), default=len(self._tokens)) - 1
+        spare = self._options.max_words - piece.words
+        earliest = max(self._backward(piece.first - 1, spare // 2), floor)
+        first = min(self._good_end_from(earliest), piece.first)
+        latest = min(self._forward(piece.last + 1, spare - self._words(first, piece.first - 1)), ceiling)
+        return first, max(self._good_end_until(latest), piece.last)
 
     def show(self, excerpts: list[tuple[int, int]]) -> str:
         """Return the text of the excerpts. Those that touch each other get no delimiter."""

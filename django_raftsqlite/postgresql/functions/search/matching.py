@@ -78,30 +78,34 @@ def _join(operator: str, distance: int, left: _Places, right: _Places) -> _Place
     one_negated, other_negated = left.negated != either, right.negated != either
     if one_negated and other_negated:
         return _Places(one | other, not either, width)
-    return _Places(other - one if one_negated else one - other if other_negated else one & other, either, width)
+    if one_negated:
+        return _Places(other - one, either, width)
+    return _Places(one - other if other_negated else one & other, either, width)
 
 
-class Extent:
-    """The terms in a growing part of a document, for ranks and headlines, which test many such parts."""
+class CoverFinder:
+    """A search for the runs of a document's words that satisfy a query. Each word is a position with its terms."""
 
-    def __init__(self, query: Query) -> None:
-        self._query = query
+    def __init__(self, query: Query, words: list[tuple[int, list[Term]]]) -> None:
+        self._query, self._words = query, words
         self._positions: dict[Term, list[int]] = {}
         self._steps = 0
 
-    def clear(self) -> None:
-        """Begin another part."""
+    def shortest(self, indexes: range) -> range:
+        """Return the shortest beginning of ``indexes`` whose words satisfy the query, or else an empty range.
+
+        Raises OperationalError after MAX_STEPS in all. A replayed write must fail alike, so the counting is frozen.
+        """
         self._positions.clear()
-
-    def add(self, term: Term, position: int) -> None:
-        """Add an occurrence of a term."""
-        self._positions.setdefault(term, []).append(position)
-
-    def is_cover(self) -> bool:
-        """Return whether this part satisfies the query. Raises OperationalError after MAX_STEPS in all."""
-        if self._steps > MAX_STEPS:
-            raise too_many_matches()
-        return satisfies(self._query, self._locate)
+        for count, index in enumerate(indexes, 1):
+            position, terms = self._words[index]
+            for term in terms:
+                self._positions.setdefault(term, []).append(position)
+            if self._steps > MAX_STEPS:
+                raise too_many_matches()
+            if satisfies(self._query, self._locate):
+                return indexes[:count]
+        return range(0)
 
     def _locate(self, term: Term) -> Collection[int]:
         self._steps += 1
@@ -118,7 +122,8 @@ def matches(vector: str, query: str) -> bool:
 
     def locate(term: Term) -> list[int] | None:
         found: list[int] = []
-        for _, positions in vectors.find(vector, term.lexeme, term.prefix):
+        entries = vectors.find(vector, term.lexeme, term.prefix)
+        for positions in [vectors.read_positions(places) for _, places in entries] if entries else ():
             if not positions:
                 return None
             found += [place for place in positions if positions[place] in term.weights] if term.weights else positions

@@ -1,29 +1,45 @@
 """The functions ts_rank and ts_rank_cd (https://www.postgresql.org/docs/15/textsearch-controls.html).
 
-Intermediate results are rounded where PostgreSQL rounds them, so that ranks tie and compare as they do there.
+A rank is one of three scores, divided by the measures of the document that the argument "normalization" selects. The
+formulas and their constants are PostgreSQL's; see ``data/LICENSE.postgresql``.
+
+Frequency (ts_rank of one word, or of a query whose outermost operator is OR or NOT)
+    The n-th occurrence of a lexeme is worth its weight / n², but the first of the heaviest is worth its whole weight.
+    The score is the worth of all matching lexemes, divided by π²/6 and by the number of terms.
+Closeness (ts_rank of any other query)
+    Two occurrences of different terms, d positions apart, have the strength s = √(both weights / (1.005 + 0.05 e^x)),
+    where x = d / 1.5 - 2. Strengths combine like independent probabilities: the score is 1 - Π(1 - s).
+Density (ts_rank_cd)
+    A cover is a shortest run of occurrences that satisfies the query. It is worth the harmonic mean of its weights,
+    divided by 1 + the number of other words inside it. The score is the worth of all covers.
+
+Ranks must tie as they do on PostgreSQL, so each rounding by ``real`` and the order of each sum are part of a formula.
 Logarithms and powers come from :mod:`decimal`, since the last digit of the C library's differs between machines.
 """
 
 from __future__ import annotations
 
 import math
+import operator
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from decimal import Context
-from functools import lru_cache
-from typing import Final
+from functools import lru_cache, reduce
+from itertools import pairwise, product
+from typing import Final, NamedTuple
 
 from ....exceptions import DataError
 from ..words import real
 from . import queries, vectors
-from .matching import Extent
+from .matching import CoverFinder
 from .queries import OR, Chain, Query, Term
-from .vectors import MAX_POSITION, Positions
+from .vectors import MAX_POSITION, Positions, read_positions
 
 _DEFAULT_WEIGHTS: Final = {"D": 0.1, "C": 0.2, "B": 0.4, "A": 1.0}
 _NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 _SUM_OF_INVERSE_SQUARES: Final = 1.64493406685
 _FAR: Final = 101
+"""From this distance on, all pairs are equally weak."""
 _UNMOVED_BY_FAR: Final = 1e-6
 """From this rank on, rounding removes what two far words add."""
 _UNPOSITIONED: Final[Positions] = {MAX_POSITION: "D"}
@@ -46,131 +62,156 @@ def read_weights(text: str) -> dict[str, float]:
     return {letter: real(weight) for letter, weight in weights.items()}
 
 
+def rank(weights: str, vector: str, query: str, normalization: str) -> float:
+    """Implement `ts_rank`."""
+    values, (terms, by_closeness), flags = read_weights(weights), _ranked_terms(query), int(normalization)
+    if not vector or not terms:
+        return 0.0
+    if by_closeness:
+        score = _closeness(vector, terms, values)
+    else:
+        score = 0.0
+        for term in terms:
+            for _, places in vectors.find(vector, term.lexeme, term.prefix):
+                score = _add_frequency(score, places, weights)
+        if len(terms) > 1:
+            score = real(score / len(terms))
+    if not flags or not score:
+        return score
+    for divisor in _divisors(vector, flags, log_of_base=_log(2)):
+        score = real(score / divisor)
+    return real(score / real(score + 1)) if flags & _BELOW_ONE else score
+
+
+@lru_cache(maxsize=16)
+def _ranked_terms(query: str) -> tuple[list[Term], bool]:
+    """Return the last term of each lexeme, in the order of the lexemes, and whether their closeness is the score."""
+    tree = queries.parse(query)
+    terms = {term.lexeme: term for term in queries.terms(tree)}
+    needs_all = isinstance(tree, Chain) and tree.operator != OR
+    return [terms[lexeme] for lexeme in sorted(terms)], needs_all and len(terms) > 1
+
+
+@lru_cache(maxsize=4096)
+def _add_frequency(score: float, places: str, weights: str) -> float:
+    """Add the worth of one lexeme to a score. Many documents have a word at the same places, hence the cache."""
+    found = [read_weights(weights)[letter] for letter in (read_positions(places) or _UNPOSITIONED).values()]
+    shares = [real(weight / n**2) for n, weight in enumerate(found, 1)]
+    total, heaviest = reduce(lambda a, b: real(a + b), shares), max(found)
+    worth = real(real(total + heaviest) - shares[found.index(heaviest)])
+    return real(score + worth / _SUM_OF_INVERSE_SQUARES)
+
+
+def _closeness(vector: str, terms: list[Term], weights: dict[str, float]) -> float:
+    present = [
+        [read_positions(places) or _UNPOSITIONED for _, places in entries]
+        for term in terms
+        if (entries := vectors.find(vector, term.lexeme, term.prefix))
+    ]
+    score: float | None = None
+    for count in range(1, len(present)):
+        for one, other, distance in _pairs(present[count], present[:count]):
+            if distance < _FAR or score is None or score < _UNMOVED_BY_FAR:
+                strength = _strength(weights[one] * weights[other], min(distance, _FAR))
+                score = strength if score is None else real(1 - (1 - score) * (1 - strength))
+        if score == 1:
+            break
+    return real(1e-20) if score is None else score
+
+
+def _pairs(lexemes: list[Positions], earlier: list[list[Positions]]) -> Iterator[tuple[str, str, int]]:
+    """Yield the weights' letters and the distance for each occurrence of a term with each of an earlier term.
+
+    An earlier prefix counts only with its last lexeme. Two words at one position are no pair.
+    """
+    for one, other in product(lexemes, [each[-1] for each in earlier]):
+        if_equal = _FAR if one is _UNPOSITIONED or other is _UNPOSITIONED else 0
+        for here, there in product(one, other):
+            if distance := abs(here - there) or if_equal:
+                yield one[here], other[there], distance
+
+
+@lru_cache(maxsize=2048)
+def _strength(weight: float, distance: int) -> float:
+    context = Context(prec=30)
+    power = float(context.exp(context.create_decimal_from_float(distance / 1.5 - 2)))
+    nearness = 1 / (1.005 + 0.05 * power) if distance < _FAR else 1e-30
+    return real(math.sqrt(real(real(weight) * real(nearness))))
+
+
+class _Occurrence(NamedTuple):
+    """A word of the document that the query names. ``grade`` is 0 for the weight D, and 3 for A."""
+
+    position: int
+    grade: int
+    lexeme: str
+
+
+def rank_by_covers(weights: str, vector: str, query: str, normalization: str) -> float:
+    """Implement `ts_rank_cd`."""
+    values, tree, flags = list(read_weights(weights).values()), queries.parse(query), int(normalization)
+    if tree is None or not (occurrences := _occurrences(vector, tree)):
+        return 0.0
+    covers = list(_covers(tree, occurrences))
+    score = _sum([_density(cover, values) for cover in covers])
+    for divisor in _divisors(vector, flags, spread=_spread(covers)) if flags else ():
+        score /= divisor
+    return real(score / (score + 1) if flags & _BELOW_ONE else score)
+
+
+def _occurrences(vector: str, query: Query) -> dict[_Occurrence, list[Term]]:
+    """Return each occurrence with the terms that it matches."""
+    found: dict[_Occurrence, list[Term]] = {}
+    for term in queries.terms(query):
+        for lexeme, places in vectors.find(vector, term.lexeme, term.prefix):
+            for position, letter in read_positions(places).items():
+                if not term.weights or letter in term.weights:
+                    found.setdefault(_Occurrence(position, "DCBA".index(letter), lexeme), []).append(term)
+    return found
+
+
+def _covers(query: Query, occurrences: dict[_Occurrence, list[Term]]) -> Iterator[list[_Occurrence]]:
+    """Yield the covers. Each begins after the previous one's beginning, and ends as early as it can."""
+    ordered = sorted(occurrences)
+    finder, first = CoverFinder(query, [(each.position, occurrences[each]) for each in ordered]), -1
+    while run := finder.shortest(range(first + 1, len(ordered))):
+        first = finder.shortest(run[::-1])[-1]
+        yield ordered[first : run.stop]
+
+
+def _density(cover: list[_Occurrence], weights: list[float]) -> float:
+    inverses = [1 / weights[each.grade] if weights[each.grade] else math.inf for each in cover]
+    others = cover[-1].position - cover[0].position + 1 - len(cover)
+    if others < 0:  # words share positions, so every second gap is taken to hold another word
+        others = (len(cover) - 1) // 2
+    return len(cover) / _sum(inverses) / (1 + others)
+
+
+def _spread(covers: list[list[_Occurrence]]) -> float:
+    """Return the number of covers, divided by the sum of the inverse distances from each middle to the next."""
+    middles = [(cover[0].position + cover[-1].position) / 2 for cover in covers]
+    inverses = [1 / (later - earlier) for earlier, later in pairwise(middles) if later > earlier]
+    return len(covers) / _sum(inverses) if inverses else 1.0
+
+
+def _divisors(vector: str, flags: int, *, log_of_base: float = 1.0, spread: float = 1.0) -> list[float]:
+    """Return the measures of the document that the flags select."""
+    words, lexemes = vectors.counts(vector) if flags & (_LOG_LENGTH | _LENGTH | _UNIQUE | _LOG_UNIQUE) else (1, 1)
+    measures = {
+        _LOG_LENGTH: _log(words + 1) / log_of_base,
+        _LENGTH: words,
+        _COVER_DISTANCE: spread,
+        _UNIQUE: lexemes,
+        _LOG_UNIQUE: _log(lexemes + 1) / _log(2),
+    }
+    return [measure for flag, measure in measures.items() if flags & flag]
+
+
 @lru_cache(maxsize=4096)
 def _log(number: int) -> float:
     return float(Context(prec=30).ln(number))
 
 
-@lru_cache(maxsize=2048)
-def _pair(weight: float, distance: int) -> float:
-    """Return what two words add to a rank, given the product of their weights."""
-    context = Context(prec=30)
-    power = float(context.exp(context.create_decimal_from_float(distance / 1.5 - 2)))
-    closeness = real(1 / (1.005 + 0.05 * power) if distance < _FAR else 1e-30)
-    return real(math.sqrt(real(real(weight) * closeness)))
-
-
-@lru_cache(maxsize=16)
-def _distinct_terms(query: str) -> list[Term]:
-    """Return one term for each lexeme, in the order of the lexemes. Of equal lexemes, the last one counts."""
-    return [term for _, term in sorted({term.lexeme: term for term in queries.terms(queries.parse(query))}.items())]
-
-
-def _divisors(vector: str, normalization: int, *, log_base: float, covers: float = 0.0) -> Iterator[float]:
-    if normalization & (_LOG_LENGTH | _LENGTH | _UNIQUE | _LOG_UNIQUE):
-        entries = vectors.parse(vector).values()
-    if normalization & (_LOG_LENGTH | _LENGTH):
-        length = sum(len(positions) or 1 for positions in entries)
-        yield from [_log(length + 1) / log_base] if normalization & _LOG_LENGTH else ()
-        yield from [length] if normalization & _LENGTH else ()
-    yield from [covers] if normalization & _COVER_DISTANCE and covers else ()
-    yield from [len(entries)] if normalization & _UNIQUE else ()
-    yield from [_log(len(entries) + 1) / _log(2)] if normalization & _LOG_UNIQUE else ()
-
-
-def rank(weights: str, vector: str, query: str, normalization: str) -> float:
-    """Implement `ts_rank`: by the closeness of the terms if the query needs all of them, else by their frequency."""
-    values, tree, flags = read_weights(weights), queries.parse(query), int(normalization)
-    if not vector or tree is None:
-        return 0.0
-    found = [
-        [positions or _UNPOSITIONED for _, positions in vectors.find(vector, term.lexeme, term.prefix)]
-        for term in _distinct_terms(query)
-    ]
-    needs_all = isinstance(tree, Chain) and tree.operator != OR and len(found) > 1
-    result = _by_closeness(found, values) if needs_all else _by_frequency(found, values)
-    for divisor in _divisors(vector, flags, log_base=_log(2)) if flags and result else ():
-        result = real(result / divisor)
-    return real(result / real(result + 1)) if flags & _BELOW_ONE else result
-
-
-def _by_frequency(found: list[list[Positions]], weights: dict[str, float]) -> float:
-    result = 0.0
-    for entries in found:
-        for positions in entries:
-            values = [weights[letter] for letter in positions.values()]
-            total, highest = 0.0, max(values)
-            for count, value in enumerate(values, 1):
-                total = real(total + real(value / (count * count)))
-            # The highest weight counts in full, wherever it occurs.
-            total = real(real(highest + total) - real(highest / (values.index(highest) + 1) ** 2))
-            result = real(result + total / _SUM_OF_INVERSE_SQUARES)
-    return result and real(result / len(found))
-
-
-def _by_closeness(found: list[list[Positions]], weights: dict[str, float]) -> float:
-    result: float | None = None
-    earlier: list[Positions] = []
-    for entries in filter(None, found):
-        for positions, others in ((positions, others) for positions in entries for others in earlier):
-            unpositioned = positions is _UNPOSITIONED or others is _UNPOSITIONED
-            for position, letter in positions.items():
-                for other, other_letter in others.items():
-                    distance = min(abs(position - other), _FAR) or _FAR * unpositioned
-                    if distance and (distance < _FAR or result is None or result < _UNMOVED_BY_FAR):
-                        pair = _pair(weights[letter] * weights[other_letter], distance)
-                        result = pair if result is None else real(1 - (1 - result) * (1 - pair))
-        if result == 1:
-            break
-        earlier.append(entries[-1])
-    return real(1e-20) if result is None else result
-
-
-def rank_by_covers(weights: str, vector: str, query: str, normalization: str) -> float:
-    """Implement `ts_rank_cd`: by the number and the density of the shortest extents that satisfy the query."""
-    values, tree, flags = read_weights(weights), queries.parse(query), int(normalization)
-    occurring: dict[tuple[int, int, str], list[Term]] = {}
-    for term in queries.terms(tree):
-        for lexeme, positions in vectors.find(vector, term.lexeme, term.prefix):
-            for position, letter in positions.items():
-                if not term.weights or letter in term.weights:
-                    occurring.setdefault((position, "DCBA".index(letter), lexeme), []).append(term)
-    if tree is None or not occurring:
-        return 0.0
-    keys = sorted(occurring)
-    inverses = [1 / value if value else math.inf for value in values.values()]
-    result, closeness, count, previous = 0.0, 0.0, 0, 0.0
-    for first, last in _covers(tree, [(key[0], occurring[key]) for key in keys]):
-        inverse = 0.0
-        for _, weight, _ in keys[first : last + 1]:  # sum() rounds differently from Python 3.12 on
-            inverse += inverses[weight]
-        noise = keys[last][0] - keys[first][0] - (last - first)
-        result += (last - first + 1) / inverse / (1 + (noise if noise >= 0 else (last - first) // 2))
-        middle = (keys[first][0] + keys[last][0]) / 2
-        closeness += 1 / (middle - previous) if count and middle > previous else 0
-        count, previous = count + 1, middle
-    for divisor in _divisors(vector, flags, log_base=1.0, covers=closeness and count / closeness):
-        result /= divisor
-    return real(result / (result + 1) if flags & _BELOW_ONE else result)
-
-
-def _covers(query: Query, occurrences: list[tuple[int, list[Term]]]) -> Iterator[tuple[int, int]]:
-    """Yield the first and last index of each shortest run of occurrences that satisfies the query."""
-    extent = Extent(query)
-
-    def reach(indexes: range) -> int | None:
-        extent.clear()
-        for index in indexes:
-            position, terms = occurrences[index]
-            for term in terms:
-                extent.add(term, position)
-            if extent.is_cover():
-                return index
-        return None
-
-    start = 0
-    while (last := reach(range(start, len(occurrences)))) is not None:
-        first = reach(range(last, start - 1, -1))
-        assert first is not None  # the whole run satisfies the query
-        yield first, last
-        start = first + 1
+def _sum(numbers: Iterable[float]) -> float:
+    """Add from left to right. The built-in function rounds differently from Python 3.12 on."""
+    return reduce(operator.add, numbers, 0.0)

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 from ....exceptions import DataError, OperationalError, ProgrammingError
+from ..words import WordCache
 from .configurations import MAX_LEXEME_BYTES, configuration, is_too_long
 
 Positions = dict[int, str]
@@ -20,6 +21,8 @@ QUOTED: Final = r"'(?:[^'\\]|''|\\.)+'(?!')"
 """A regular expression for a lexeme in quotes."""
 _ENTRY: Final = re.compile(rf"\s*({QUOTED}|(?:[^\s'\\]|\\.)(?:[^\s:\\]|\\.)*)(?::(\S*))?", re.ASCII | re.DOTALL)
 _PLAIN_ENTRY: Final = re.compile("'([^']+)':?([^ ]*)")
+_ORDINARY: Final = re.compile(r"(?:'[^'\\]{1,500}':[1-9][0-9]*[ABC]?(?:,[1-9][0-9]*[ABC]?)* )+")
+"""A printed vector and a space, if each lexeme is short, needs no escape and has positions."""
 _POSITION: Final = re.compile(r"0*([1-9]\d*)(?:D\d*)*(?:([ABC*])\d*)?", re.ASCII | re.IGNORECASE)
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPE_IN_QUOTES: Final = re.compile(r"[\\'](.)", re.DOTALL)
@@ -136,26 +139,46 @@ def concatenate(left: str, right: str) -> str:
     entries = _entries(left)
     offset = max((int(places.rpartition(",")[2].rstrip("ABC")) for places in entries.values() if places), default=0)
     for lexeme, added in _entries(right).items():
-        positions = read_positions(entries.get(lexeme, ""))
-        for position, weight in read_positions(added).items():
-            if len(positions) < _MAX_POSITIONS:
-                positions.setdefault(min(position + offset, MAX_POSITION), weight)
-        entries[lexeme] = _places(positions)
+        entries[lexeme] = _appended(entries.get(lexeme, ""), added, offset)
     return _print(entries)
+
+
+@lru_cache(maxsize=4096)
+def _appended(places: str, added: str, offset: int) -> str:
+    positions = read_positions(places)
+    for position, weight in read_positions(added).items():
+        if len(positions) < _MAX_POSITIONS:
+            positions.setdefault(min(position + offset, MAX_POSITION), weight)
+    return _places(positions)
 
 
 _parse_once = lru_cache(maxsize=2)(parse)
 """The same for callers that change nothing, and ask for each term of a query."""
+_position_counts = WordCache(lambda places: len(parse(f"a{places}")["a"]))
 
 
-def find(text: str, lexeme: str, prefix: bool) -> list[tuple[str, Positions]]:
-    """Return the entries of a printed vector that are this lexeme or begin with it, usually without parsing all."""
+def counts(text: str) -> tuple[int, int]:
+    """Return a vector's number of words and of distinct lexemes. A lexeme without positions is one word."""
+    if _ORDINARY.fullmatch(f"{text} "):
+        parts = text.split("'")
+        lexemes, places = parts[1::2], parts[2::2]
+        if len(set(lexemes)) == len(lexemes):
+            return sum(map(_position_counts.__getitem__, places)), len(lexemes)
+    vector = _parse_once(text)
+    return sum(len(positions) or 1 for positions in vector.values()), len(vector)
+
+
+def find(text: str, lexeme: str, prefix: bool) -> list[tuple[str, str]]:
+    """Return the lexemes of a printed vector that are this one or begin with it, each with its printed positions."""
     if "''" in text or "\\" in text or lexeme[0] in " :" or "'" in lexeme:
-        entries = _parse_once(text).items()
-        return [entry for entry in entries if (entry[0].startswith(lexeme) if prefix else entry[0] == lexeme)]
+        return [
+            (each, _places(positions))
+            for each, positions in _parse_once(text).items()
+            if (each.startswith(lexeme) if prefix else each == lexeme)
+        ]
     found = []
     text, wanted, end = f" {text} ", f" '{lexeme}" if prefix else f" '{lexeme}'", 0
     while (start := text.find(wanted, end)) >= 0 and (close := text.find("'", start + 2)) >= 0:
         end = text.index(" ", close)
-        found.append((text[start + 2 : close], read_positions(text[close + 2 : end])))
+        found.append((text[start + 2 : close], text[close + 2 : end]))
     return found
