@@ -12,11 +12,13 @@ from decimal import Decimal
 from typing import Any
 
 from django.db import DataError, models
+from django.db.models.expressions import DatabaseDefault
+from django.utils.dateparse import parse_duration
 
 from .. import exceptions
 from .containers import is_array, is_container, stored
 from .expressions import casts, containers, decimals, search, types
-from .expressions.sql import Rewritten, call, fill, ordinary
+from .expressions.sql import Rewritten, call, fill, ordinary, refusal
 from .functions import casts as cast_functions
 from .functions import decimals as decimal_functions
 from .functions.numbers import in_range
@@ -38,6 +40,8 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     """Return what to store for the result of ``get_db_prep_save()``. Raise DataError if the column cannot hold it."""
     if value is None:
         return None
+    if isinstance(value, DatabaseDefault):  # SQLite's INSERT repeats the default, which may have another type
+        value = value.expression
     if search_type := search.search_type(field):
         return search.stored(value, search_type, connection)
     if hasattr(value, "as_sql"):
@@ -71,6 +75,8 @@ def assigned_expression(field: Any, expression: Any) -> Any:
         return containers.as_container(expression, column)
     if target.kind == "other":
         return expression
+    if target.kind in {"duration", "inet"} and type(expression) is models.Value and isinstance(expression.value, str):
+        expression = _parsed(expression.value, column)
     expression = containers.as_scalar(expression, column)
 
     def write(node: Any, compiler: Any) -> Sql:
@@ -84,6 +90,16 @@ def assigned_expression(field: Any, expression: Any) -> Any:
         return sql if length is None else fill(f"pg1_varchar({{0}}, {length:d})", sql)
 
     return Rewritten(expression, write, column)
+
+
+def _parsed(text: str, column: Any) -> Any:
+    """Return a constant for the text of a duration or an IP address, which no cast in SQL gives its stored form."""
+    if _target(column).kind == "inet":
+        return models.Value(column.get_prep_value(text))
+    duration = parse_duration(text)
+    if duration is None or text.count(":") == 1:  # hours and minutes for PostgreSQL, but not for Django
+        raise refusal(f"the duration {text!r} of {column}", "Write a timedelta.")
+    return models.Value(duration)
 
 
 class Assigning:

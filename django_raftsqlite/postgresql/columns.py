@@ -9,18 +9,21 @@ from django.db import DataError, NotSupportedError, models
 from django.db.backends.base.schema import _related_non_m2m_objects  # type: ignore[attr-defined]
 from django.db.models.expressions import Col
 from django.db.models.sql import Query
+from django.utils.ipv6 import clean_ipv6_address
 
 from .assignment import assigned, assigned_expression
+from .constraints import unknown_sql
 from .container_schema import ContainerSchema
 from .containers import element_type, is_array, is_container
 from .expressions.containers import as_container
+from .expressions.search import search_type
 from .expressions.types import NUMBERS, column_field, type_of_field
 
 
 def converted_sql(connection: Any, field: Any, source: Any, target: Any) -> str:
     """Return the SQL that reads a field's column as the field ``source``, and converts the value for ``target``."""
     column = Col(None, field, source)  # type: ignore[arg-type]
-    value = as_container(column, target, cuts=False) if is_array(target) else assigned_expression(target, column)
+    value = as_container(column, target, cuts=False) if is_array(target) else assigned(target, column, connection)
     return _literal_sql(connection, Query(None), value)
 
 
@@ -47,7 +50,7 @@ def _changes_values(old: Any, new: Any) -> bool:
     if is_container(old) or is_container(new):
         return (is_array(old), element_type(old)) != (is_array(new), element_type(new))
     if "other" in kinds:
-        return False
+        return "text" in kinds and search_type(new) is not None
     return len(kinds) > 1 or any(before > after for before, after in zip(_limits(old), _limits(new), strict=True))
 
 
@@ -69,6 +72,10 @@ class ColumnEditor(ContainerSchema):
         elif type_of_field(field).kind in {*NUMBERS, "text"}:
             value = field.get_db_prep_save(default.value, self.connection)
             field._db_default_expression = models.Value(assigned(field, value, self.connection))
+        elif default.value is not None:
+            # The result stays a constant, which ADD COLUMN needs and plain SQLite understands.
+            sql = _literal_sql(self.connection, Query(None), assigned(field, default, self.connection))
+            field._db_default_expression = models.Value(self.look_up(f"SELECT {sql}")[0][0])
         return super().db_default_sql(field)
 
     def _column_generated_sql(self, field):
@@ -80,20 +87,41 @@ class ColumnEditor(ContainerSchema):
         if not _changes_values(old_field, new_field):
             return super()._alter_field(model, old_field, new_field, *args, **kwargs)
         related = _related_non_m2m_objects(old_field, new_field) if new_field.unique else ()
-        self._conversions = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
+        self._conversions = pairs = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
         try:
             with self.one_transaction():
                 self._refuse_to_cut_elements(old_field, new_field)
                 super()._alter_field(model, old_field, new_field, *args, **kwargs)
-                # The remaining tables were not rebuilt, so their columns kept their affinity.
-                for old, new in self._conversions:
-                    column, value = self.quote_name(new.column), self._converted(new, old, new)
-                    self.execute(
-                        f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None
-                    )
+                while self._conversions:
+                    self._convert_remaining(*self._conversions[0])
+                for _, new in pairs if type_of_field(new_field).kind == "inet" else ():
+                    self._shorten_addresses(new)
         finally:
             self._conversions = []
         return None
+
+    def _convert_remaining(self, old, new):
+        """Convert a column whose table Django has not rebuilt."""
+        same_table = self._table(old) == self._table(new)
+        if old.is_relation and same_table and type_of_field(old).kind != type_of_field(new).kind:
+            self._remake_table(new.model)  # Django 5.2 overlooks hidden relations, and keys that refer to keys
+            return
+        self._conversions = self._conversions[1:]
+        column, value = self.quote_name(new.column), self._converted(new, old, new)
+        self.execute(f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None)
+
+    def _shorten_addresses(self, field):
+        """Spell IPv6 addresses as lookups do. The cast in SQL only checks them."""
+        table, column = self._table(field), self.quote_name(field.column)
+        query = f"SELECT rowid, {column} FROM {table} WHERE instr({column}, ':')"
+        for rowid, text in () if self.collect_sql else self.look_up(query):
+            if (short := clean_ipv6_address(text, max_length=len(text))) != text:
+                self.execute(f"UPDATE {table} SET {column} = %s WHERE rowid = %s", [short, rowid])
+
+    def _remake_table(self, model, *args, **kwargs):
+        super()._remake_table(model, *args, **kwargs)
+        if any(self._table(old) == self.quote_name(model._meta.db_table) for old, _ in self._conversions):
+            raise unknown_sql(f"the statement that copies {model._meta.db_table}")
 
     def _refuse_to_cut_elements(self, old, new):
         """Raise DataError if an array has too long a text, which the conversion would cut."""

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+import django
+from django.db import NotSupportedError
 from django.db.backends.ddl_references import Columns
 from django.db.models import Func, UniqueConstraint
 from django.db.models.expressions import ExpressionList
@@ -28,6 +30,14 @@ def deferrable_faults(model: Any, constraints: Iterable[Any]) -> Iterator[str]:
                 f"The unique constraint {each.name} of {model._meta.label} is deferrable, which is not supported, "
                 "because SQLite checks uniqueness after each row."
             )
+
+
+def unknown_sql(what: str) -> NotSupportedError:
+    """Return the error for SQL of Django's that must be edited, but does not have the expected form."""
+    return NotSupportedError(
+        f'"compatibility": "postgresql" cannot find {what} in the SQL of Django {django.__version__}. '
+        "Upgrade django-raftsqlite, or go back to your previous Django."
+    )
 
 
 def _substitute(field: Any) -> str:
@@ -75,5 +85,8 @@ def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], quot
             fields = [meta.get_field(name) for name in each.fields]
             if {field.column for field in fields} == set(columns):
                 target = ColumnsWithEqualNulls(meta.db_table, fields, quote_name)
-                return sql.replace(", ".join(map(quote_name, columns)), str(target), 1)
+                before, found, after = sql.partition(f"({', '.join(map(quote_name, columns))})")
+                if not found:
+                    raise unknown_sql("the columns of ON CONFLICT")
+                return f"{before}({target}){after}"
     return sql

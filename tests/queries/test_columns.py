@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from functools import partial
 from typing import Any
 from uuid import UUID
 
 import pytest
 from django.contrib.postgres.fields import ArrayField
+from django.contrib.postgres.search import SearchVectorField
 from django.db import DataError, NotSupportedError, connection, migrations, models
 from django.db.migrations.state import ProjectState
 from django.db.models import F
 from django.db.models.functions import Cast, Concat, Now, Upper
 
-from .databases import Databases, answer_of
+from django_raftsqlite.postgresql.constraints import with_conflict_target
+from django_raftsqlite.sqlite.text import quoted
+
+from .databases import Databases, answer_of, as_default
 from .test_constraints import attempt, model_of
 
 
@@ -86,6 +91,8 @@ MONEY = [Decimal("2.665"), Decimal("-0.125"), Decimal("2.5"), Decimal(10)]
         (ArrayField(text(9)), [["12"]], ArrayField(models.IntegerField())),
         (ArrayField(text(9)), [["abcd"]], ArrayField(text(3))),
         (ArrayField(text(3)), [["abc"]], ArrayField(text(9))),
+        (text(50), ["2001:0DB8:0:0:0:0:0:1", "::FFFF:102:304", "10.0.0.1"], models.GenericIPAddressField()),
+        (text(50), ["tea:2 milk:1 tea"], SearchVectorField()),
         (models.DateField(), [date(2024, 5, 1)], models.DateTimeField()),
     ],
 )
@@ -126,6 +133,71 @@ def test_foreign_keys_follow_the_conversion_of_their_target(databases: Databases
         return found
 
     assert databases.same(migrate).value == [[str(UUID(int=7))]]
+
+
+@pytest.mark.parametrize("backwards", [False, True])
+def test_a_key_that_refers_to_a_foreign_key_gets_the_new_type_too(databases: Databases, backwards: bool) -> None:
+    old, new = [models.IntegerField(primary_key=True), text(9, primary_key=True)][:: -1 if backwards else 1]
+
+    def migrate() -> Any:
+        state = applied(
+            ProjectState(),
+            migrations.CreateModel("Key", [("id", old)]),
+            migrations.CreateModel("Child", [("key", models.OneToOneField("Key", models.CASCADE, primary_key=True))]),
+            migrations.CreateModel("Leaf", [("up", models.OneToOneField("Child", models.CASCADE, primary_key=True))]),
+        )
+        for name in ("Key", "Child", "Leaf"):
+            state.apps.get_model("queries", name).objects.create(pk=7)
+        try:
+            state = applied(state, migrations.AlterField("Key", "id", new))
+            return state.apps.get_model("queries", "Leaf").objects.get().pk
+        finally:
+            applied(state, *map(migrations.DeleteModel, ("Leaf", "Child", "Key")))
+
+    with as_default(databases.here):
+        assert migrate() == (7 if backwards else "7")
+
+
+def test_a_rebuild_whose_copy_is_not_recognized_fails(databases: Databases, monkeypatch: pytest.MonkeyPatch) -> None:
+    editor = databases.here.SchemaEditorClass
+    execute = editor.execute
+    monkeypatch.setattr(editor, "execute", lambda self, sql, params=(): execute(self, f" {sql}", params))
+    with as_default(databases.here):
+        outcome = after_migration(text(9), ["007"], migrations.AlterField("Row", "v", models.IntegerField()))
+    assert outcome[:2] == ["raises NotSupportedError", [{"id": 1, "v": "007"}]]
+
+
+def test_an_upsert_whose_target_is_not_recognized_fails(databases: Databases) -> None:
+    model = model_of({"v": text(9, null=True)})
+    model._meta.constraints = [models.UniqueConstraint(fields=["v"], nulls_distinct=False, name="one")]
+    with pytest.raises(NotSupportedError, match="cannot find the columns of ON CONFLICT"):
+        with_conflict_target('ON CONFLICT(v) DO UPDATE SET "v" = 1', model._meta.fields, ["v"], quoted)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (partial(ArrayField, text(9)), "{}"),
+        (partial(ArrayField, models.IntegerField()), "{1, 2}"),
+        (models.JSONField, '{"b": "5%", "a": 2}'),
+        (models.DateTimeField, "2020-01-01T02:00:00+02:00"),
+        (models.DateTimeField, date(2020, 1, 1)),
+        (models.DateField, "2020-1-1"),
+        (models.TimeField, "9:30"),
+        (models.UUIDField, str(UUID(int=171)).upper()),
+        (models.BooleanField, "false"),
+        (models.DurationField, "1 day 02:00:00"),
+        (models.GenericIPAddressField, "0:0::A"),
+        (models.IntegerField, "7"),
+        (models.BinaryField, b"a"),
+        (SearchVectorField, "b a"),
+    ],
+)
+def test_a_default_of_another_type_is_stored_as_the_columns_type(databases: Databases, kind: Any, value: Any) -> None:
+    add = migrations.AddField("Row", "w", kind(db_default=models.Value(value)))
+    create = migrations.RunPython(lambda apps, _: apps.get_model("queries", "Row").objects.create(v="b"))
+    both = migrations.SeparateDatabaseAndState([add, create], [add])
+    assert databases.same(lambda: after_migration(text(1), ["a"], both)).value[0] is None
 
 
 def generated(expression: Any, field: Any) -> Any:
