@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 from django.db import OperationalError, transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteDatabaseSchemaEditor
 from django.db.backends.utils import strip_quotes
+from django.db.models import OrderBy
 
 from .migrating.advice import advice_for
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
+from .migrating.sequences import with_sequences
+from .migrating.undeclared import Undeclared, replacing_kept
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -39,6 +43,10 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
     """
 
     written: WrittenTables | None = None
+    keeps_undeclared = False
+    """Whether a rebuild keeps the indexes and triggers that the model does not declare."""
+    being_removed: frozenset[str] = frozenset()
+    """The name of the constraint that the running rebuild is meant to drop."""
 
     def __enter__(self):
         behind = getattr(self.connection, "behind", None)
@@ -58,6 +66,8 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
             self.written.close()
             raise
         self.connection.connection.keep_turn()
+        self._wrappers = [partial(replacing_kept, self), partial(with_sequences, self)]
+        self.connection.execute_wrappers += self._wrappers
         return self
 
     def __exit__(self, exc_type, exc_value, traceback):
@@ -68,6 +78,8 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
             stack.callback(self._enable_foreign_keys)
             if self.written is not None:
                 stack.callback(self.written.close)
+                for wrapper in self._wrappers:
+                    stack.callback(self.connection.execute_wrappers.remove, wrapper)
             try:
                 if exc_type is None:
                     self.run_deferred_sql()
@@ -104,8 +116,11 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
             super().add_field(model, field)
 
     def remove_field(self, model, field):
-        if not InPlace(self).remove_field(model, field):
-            super().remove_field(model, field)
+        with self.one_transaction():
+            if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
+                Undeclared(self, model, [field]).drop_users_of([field.column])
+            if not InPlace(self).remove_field(model, field):
+                super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
         if not InPlace(self).alter_field(model, old_field, new_field):
@@ -117,13 +132,27 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
 
     def remove_constraint(self, model, constraint):
         if not InPlace(self).remove_constraint(model, constraint):
-            super().remove_constraint(model, constraint)
+            self.being_removed = frozenset({constraint.name})
+            try:
+                super().remove_constraint(model, constraint)
+            finally:
+                self.being_removed = frozenset()
 
-    def _remake_table(self, model, *args, **kwargs):
+    def _remake_table(self, model, create_field=None, delete_field=None, alter_fields=None):
         # Otherwise, what others write between the copy and the DROP TABLE would be lost.
-        with self.one_transaction():
+        with self.one_transaction(), ExitStack() as stack:
+            if not self.collect_sql:
+                altered = alter_fields or []
+                renamed = {old.column: new.column for old, new in altered if old.column != new.column}
+                stack.enter_context(Undeclared(self, model, [old for old, _ in altered]).across_rebuild(renamed))
             self._change_counters(_COPY_COUNTER, model._meta.db_table)
-            super()._remake_table(model, *args, **kwargs)  # type: ignore[misc]
+            super()._remake_table(model, create_field, delete_field, alter_fields)  # type: ignore[misc]
+
+    def _create_index_sql(self, model, *, expressions=None, **options):
+        return super()._create_index_sql(model, expressions=_without_null_order(expressions), **options)  # type: ignore[misc]
+
+    def _create_unique_sql(self, *args, expressions=None, **options):
+        return super()._create_unique_sql(*args, expressions=_without_null_order(expressions), **options)  # type: ignore[misc]
 
     def alter_db_table(self, model, old_db_table, new_db_table):
         super().alter_db_table(model, old_db_table, new_db_table)
@@ -158,3 +187,11 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
         with transaction.atomic(self.connection.alias):
             self.connection.connection.keep_turn()
             yield
+
+
+def _without_null_order(expressions: Any) -> Any:
+    """Remove `NULLS FIRST` and `NULLS LAST`, which SQLite refuses, from the resolved expressions of an index."""
+    for node in expressions.flatten() if expressions else ():
+        if isinstance(node, OrderBy):  # resolving has made a copy
+            node.nulls_first = node.nulls_last = None
+    return expressions

@@ -25,6 +25,7 @@ NAMES = (
     "http",
     "locks",
     "middleware",
+    "migrations",
     "node",
     "notices",
     "postgresql",

@@ -5,17 +5,23 @@ See https://sqlite.org/lang_altertable.html. Every SQLite that this package supp
 
 from __future__ import annotations
 
+import inspect
 import re
+import traceback
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from itertools import pairwise
 from typing import Any
 
 from django.db import IntegrityError, OperationalError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor, _related_non_m2m_objects  # type: ignore[attr-defined]
+from django.db.migrations import AddField
 from django.db.models import CheckConstraint, Value
 
 from ..sqlite.text import tokens
+from .undeclared import KEPT, Undeclared
+
+FILLED_ROWS = 1000
+"""The most rows into which a constant default is written. A larger table keeps the default in its definition."""
 
 _DATE_FUNCTIONS = {"date", "datetime", "julianday", "strftime", "time", "timediff", "unixepoch"}
 _CLOCKS = {"current_date", "current_time", "current_timestamp"}
@@ -34,26 +40,28 @@ class InPlace:
     def add_field(self, model: Any, field: Any) -> bool:
         """Add a column that has a default or is NOT NULL."""
         editor = self._editor
-        if field.primary_key or field.unique or field.generated or self._type(field) is None:
+        if not self._can_add(field):
             return False
-        if field.has_db_default():
-            if not isinstance(field._db_default_expression, Value):
+        default = None if field.has_db_default() else editor.effective_default(field)
+        if field.null and default is None and not field.has_db_default():
+            return False  # Django adds such a column in place, too
+        leaves_default = default is not None and _may_leave_default(field) and self._is_large(model)
+        rewrites_rows = not (leaves_default or field.has_db_default())
+        definition = f"{self._type(field)} {self._column(model, field)}".rstrip()
+        if not self._may_skip_rebuild(model, without=field):
+            if rewrites_rows or not self._rebuild_would_keep_all(model, field):
                 return False
-            default = None
-        else:
-            default = editor.effective_default(field)
-            if field.null and default is None:
-                return False  # Django adds such a column in place, too
-        if field.db_type_suffix(editor.connection) or not self._may_skip_rebuild(model, without=field):
-            return False
+            definition += f" {KEPT}"
+            Undeclared(editor, model).name_as_kept()
+        if leaves_default:
+            definition += f" DEFAULT ({editor.prepare_default(default)})"
+        if not rewrites_rows:
+            definition += " NULL" if field.null else " NOT NULL"
         with editor.one_transaction():
-            definition = f"{self._type(field)} {self._column(model, field)}".rstrip()
-            if field.has_db_default():
-                definition += " NULL" if field.null else " NOT NULL"
             self._alter(model, f"ADD COLUMN {self._quote(field.column)} {definition}", _name(model, field))
-            if default is not None:
+            if rewrites_rows and default is not None:
                 self._fill(model, field, editor.prepare_default(default))
-            if not field.null and not field.has_db_default():
+            if rewrites_rows and not field.null:
                 self._set_not_null(model, field)
             for statement in editor._field_indexes_sql(model, field):
                 editor.execute(statement, None)
@@ -68,6 +76,8 @@ class InPlace:
             return False  # a key and the columns that refer to it keep the same declared type
         if not self._keeps_expressions(model, new) or not self._may_skip_rebuild(model, instead=old):
             return False
+        if new.null and not new.has_db_default() and self._has_stored_default(model, old):
+            return False  # an INSERT that omits the column must now store NULL
         before, after = self._indexes(model, old), self._indexes(model, new)
         with editor.one_transaction():
             for name in before.keys() - after.keys():
@@ -174,6 +184,28 @@ class InPlace:
 
     # ---- conditions
 
+    def _can_add(self, field: Any) -> bool:
+        if field.primary_key or field.unique or field.generated or self._type(field) is None:
+            return False
+        if field.has_db_default() and not isinstance(field._db_default_expression, Value):
+            return False
+        return not field.db_type_suffix(self._editor.connection)
+
+    def _is_large(self, model: Any) -> bool:
+        query = f"SELECT 1 FROM {self._quote(model._meta.db_table)} LIMIT 1 OFFSET {FILLED_ROWS}"
+        return bool(self._objects(model, "table", "name") and self._editor.look_up(query))
+
+    def _has_stored_default(self, model: Any, field: Any) -> bool:
+        query = "SELECT 1 FROM pragma_table_info(?) WHERE name = ? AND dflt_value NOT NULL"
+        return bool(self._editor.look_up(query, model._meta.db_table, field.column))
+
+    def _rebuild_would_keep_all(self, model: Any, field: Any) -> bool:
+        """Return whether a rebuild for a new field would only cost time, since nothing is in the field's way."""
+        query = "SELECT name FROM pragma_table_xinfo(?1) UNION SELECT name FROM pragma_index_list(?1)"
+        taken = {name for (name,) in self._editor.look_up(query, model._meta.db_table)}
+        is_free = taken.isdisjoint({field.column, *self._indexes(model, field)})
+        return self._editor.keeps_undeclared and is_free and self._is_large(model)
+
     def _keeps_expressions(self, model: Any, new: Any) -> bool:
         """Return whether the table's conditions and expressions have the same SQL with the changed field.
 
@@ -197,9 +229,7 @@ class InPlace:
             return False
         if self._editor.collect_sql:
             return True
-        ((sql,),) = self._objects(model, "table", "sql")
-        names = {name.name for word, name in pairwise(tokens(sql)) if word.text.upper() == "CONSTRAINT"}
-        return (constraint.name in names) == exists
+        return (constraint.name in Undeclared(self._editor, model).constraints()) == exists
 
     def _may_skip_rebuild(self, model: Any, *, without: Any = None, instead: Any = None) -> bool:
         """Return whether the table is as a rebuild would leave it, apart from the change itself.
@@ -233,6 +263,21 @@ class InPlace:
         query = f"SELECT {column} FROM sqlite_schema WHERE type = ? AND tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
         rows: list[Any] = self._editor.look_up(query, kind, model._meta.db_table)
         return rows
+
+
+def _may_leave_default(field: Any) -> bool:
+    """Return whether a new field's default is also right for each later INSERT that omits the column.
+
+    SQLite can never drop that default, because the older rows read their value from it.
+    """
+    if field.null or field.remote_field:
+        return False
+    if not field.has_default():
+        return bool(field.empty_strings_allowed)  # and not the time of auto_now
+    # Only the operation knows that a default is one-off, and Django does not pass it to the schema editor.
+    stack = traceback.walk_stack(inspect.currentframe())
+    frames = [frame for frame, _ in stack if frame.f_code is AddField.database_forwards.__code__]
+    return not callable(field.default) and all(frame.f_locals["self"].preserve_default for frame in frames)
 
 
 def _index_name(statement: Any) -> str:

@@ -13,6 +13,8 @@ from .marker import MARK, stored_compatibility
 class DatabaseSchemaEditor(ColumnEditor):
     """The schema editor that creates every constraint which a model declares."""
 
+    keeps_undeclared = True
+
     def create_model(self, model):
         _refuse_deferrable(model, model._meta.constraints)
         if not self.collect_sql and stored_compatibility(self.connection) is None:
@@ -33,7 +35,7 @@ class DatabaseSchemaEditor(ColumnEditor):
             self.execute(f"DROP INDEX IF EXISTS {self.quote_name(constraint.name)}", None)
 
     def _create_unique_sql(self, model, fields, *args, **kwargs):
-        statement = super()._create_unique_sql(model, fields, *args, **kwargs)  # type: ignore[misc]
+        statement = super()._create_unique_sql(model, fields, *args, **kwargs)
         if statement is not None and kwargs.get("nulls_distinct") is False:
             if fields:
                 statement.parts["columns"] = ColumnsWithEqualNulls(model._meta.db_table, fields, self.quote_name)

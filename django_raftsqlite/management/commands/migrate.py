@@ -23,6 +23,7 @@ from ...gateway import gateway
 from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
 from ...migrating.advice import advice_for
+from ...migrating.undeclared import announcer
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
@@ -73,6 +74,7 @@ class Command(Overridden):
         )
 
     def execute(self, *args: Any, **options: Any) -> Any:
+        before = announcer.set(self._announce if options.get("verbosity", 1) else announcer.get())
         try:
             return super().execute(*args, **options)
         except Error as error:
@@ -80,6 +82,11 @@ class Command(Overridden):
             if getattr(self, "_called_from_command_line", False) and (advice := advice_for(error)):
                 raise CommandError(advice) from error
             raise
+        finally:
+            announcer.reset(before)
+
+    def _announce(self, _level: int, text: str) -> None:
+        self.stdout.write(f"\n    {text}", ending="")  # between "Applying ..." and "OK"
 
     def handle(self, *args: Any, **options: Any) -> Any:
         alias = options.get("database") or DEFAULT_DB_ALIAS

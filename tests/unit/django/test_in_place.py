@@ -10,6 +10,8 @@ from django.db.models import Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.migrating.in_place import FILLED_ROWS
+
 TABLES = ["place_row", "place_owner", "place_other"]
 
 
@@ -102,6 +104,87 @@ def test_a_migration_may_create_again_what_a_rebuild_would_have_dropped(state, e
     change = migrations.AlterField("row", "name", models.CharField(max_length=10, default="x"))
     migrate(state, migrations.RunSQL([extra]), change, migrations.RunSQL([extra]))
     assert sql("SELECT * FROM place_other") == []
+
+
+def test_a_rebuild_names_what_it_drops_but_not_the_indexes_that_it_renames(state, caplog) -> None:
+    extras = [
+        "CREATE INDEX by_name ON place_row (name)",
+        "CREATE TRIGGER audit AFTER UPDATE ON place_row BEGIN SELECT 1; END",
+        "ALTER TABLE place_row ADD more",
+        "ALTER TABLE place_row ADD CONSTRAINT small CHECK (id < 9)",
+    ]
+    migrate(
+        state,
+        migrations.AddConstraint("row", models.UniqueConstraint(fields=["name"], name="one")),
+        migrations.AlterUniqueTogether("row", {("name", "owner")}),
+        migrations.RenameField("row", "name", "title"),
+        migrations.RunSQL([each.replace("(name)", "(title)") for each in extras]),
+        migrations.RemoveConstraint("row", "one"),
+        migrations.RenameField("row", "owner", "keeper"),
+    )
+    named = [each.partition(" of place_row")[0].removeprefix("Dropped the ") for each in caplog.messages]
+    assert named == ["column more", "constraint small", "index by_name", "trigger audit"]
+
+
+@pytest.fixture
+def large(state):
+    sql(f"INSERT INTO place_row (owner_id) SELECT 1 FROM json_each('{[0] * FILLED_ROWS}')")
+    return state
+
+
+def stored_default() -> str | None:
+    return sql("SELECT dflt_value FROM pragma_table_info('place_row') WHERE name LIKE 'new%'")[0][0]
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        models.BooleanField(default=False),
+        models.IntegerField(default=-5, db_index=True),
+        models.FloatField(default=2),
+        models.FloatField(default=0.1 + 0.2),
+        models.DecimalField(max_digits=5, decimal_places=2, default="1.50"),
+        models.CharField(max_length=9, default="it's 5%s"),
+        models.CharField(max_length=9, default="007"),
+        models.TextField(blank=True),
+        models.BinaryField(default=b"\0"),
+        models.DateField(default="2020-01-02"),
+    ],
+)
+def test_a_constant_default_is_not_written_into_a_large_table(large, field) -> None:
+    with CaptureQueriesContext(connection) as queries:
+        rows = migrate(large, migrations.AddField("row", "new", field)).apps.get_model("place", "Row").objects
+    assert not [each for each in queries if each["sql"].startswith(("UPDATE", "INSERT"))]
+    rows.create(owner_id=1)
+    sql("INSERT INTO place_row (owner_id) VALUES (1)")  # as the code from before the migration does
+    assert len(sql("SELECT DISTINCT quote(new) FROM place_row")) == 1
+    assert rows.filter(new=field.get_default()).count() == FILLED_ROWS + 4
+    with pytest.raises(IntegrityError, match="NOT NULL"):
+        sql("UPDATE place_row SET new = NULL")
+
+
+@pytest.mark.parametrize(
+    ("field", "preserved"),
+    [
+        (models.IntegerField(default=5), False),
+        (models.IntegerField(default=int), True),
+        (models.IntegerField(default=5, null=True), True),
+        (models.DateField(auto_now=True), True),
+        (models.ForeignKey("place.Owner", models.CASCADE, default=1), True),
+    ],
+)
+def test_a_default_that_would_be_wrong_for_later_rows_does_not_stay(large, field, preserved: bool) -> None:
+    migrate(large, migrations.AddField("row", "new", field, preserve_default=preserved))
+    assert stored_default() is None
+
+
+@pytest.mark.parametrize(
+    ("options", "stored"), [({"null": True}, None), ({"db_default": 6}, "6"), ({"default": 6}, "5")]
+)
+def test_old_rows_keep_their_value_when_the_field_with_the_default_changes(large, options, stored) -> None:
+    state = migrate(large, migrations.AddField("row", "new", models.IntegerField(default=5)))
+    migrate(state, migrations.AlterField("row", "new", models.IntegerField(**options)))
+    assert (stored_default(), sql("SELECT DISTINCT new FROM place_row")) == (stored, [(5,)])
 
 
 def test_a_check_that_reads_the_clock_fails_the_migration_and_not_each_later_write(state) -> None:

@@ -1,0 +1,191 @@
+"""What a migration's own SQL creates outlives later migrations, and its statements on sequences work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from django.db import IntegrityError, OperationalError, connection, models
+from django.db import migrations as ops
+from django.db.migrations.state import ProjectState
+from django.db.models import F
+from django.test.utils import CaptureQueriesContext
+
+from django_raftsqlite.migrating.in_place import FILLED_ROWS
+
+from .databases import Databases, as_default
+from .test_columns import applied, text
+
+INDEX = "CREATE UNIQUE INDEX one_code ON queries_row (lower(code), log_id) WHERE code LIKE 'a%'"
+TRIGGER = (
+    "CREATE TRIGGER audit AFTER UPDATE ON queries_row BEGIN INSERT INTO queries_log (note) VALUES (new.code); END"
+)
+WIDEN = ops.AlterField("Row", "note", text(40, null=True))
+
+
+def sql(statement: str, params: Any = None) -> list[Any]:
+    with connection.cursor() as cursor:
+        cursor.execute(statement, params)
+        return cursor.fetchall() if cursor.description else []
+
+
+@contextmanager
+def tables() -> Iterator[ProjectState]:
+    common = [("id", models.AutoField(primary_key=True)), ("note", text(9, null=True))]
+    own = [("code", text(9, db_index=True)), ("log", models.ForeignKey("Log", models.CASCADE))]
+    state = applied(ProjectState(), ops.CreateModel("Log", common), ops.CreateModel("Row", common + own))
+    sql("INSERT INTO queries_log (note) VALUES ('first')")
+    try:
+        yield state
+    finally:
+        sql("DROP TABLE queries_row")
+        sql("DROP TABLE queries_log")
+
+
+@pytest.fixture
+def state(databases: Databases, caplog: pytest.LogCaptureFixture) -> Iterator[ProjectState]:
+    caplog.set_level("INFO", "django_raftsqlite.migrations")
+    with as_default(databases.here), tables() as state:
+        sql("INSERT INTO queries_row (code, log_id) VALUES ('a', 1), ('b', 1)")
+        yield applied(state, ops.RunSQL([INDEX, TRIGGER]))
+
+
+def assert_both_work(column: str = "code") -> None:
+    with pytest.raises(IntegrityError, match="one_code"):
+        sql(f"UPDATE queries_row SET {column} = 'A' WHERE id = 2")
+    sql(f"UPDATE queries_row SET {column} = 'c' WHERE id = 2")
+    assert sql("SELECT note FROM queries_log ORDER BY id") == [("first",), ("c",)]
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        WIDEN,
+        ops.AddField("Row", "more", text(9, default="x")),
+        ops.AlterField("Row", "note", text(9, default="x")),
+        ops.RemoveField("Row", "note"),  # the trigger names another table's column of that name
+        ops.RenameField("Row", "log", "book"),
+        ops.AlterField("Log", "note", models.TextField(null=True)),
+        ops.AlterField("Log", "id", models.BigAutoField(primary_key=True)),
+        ops.AddConstraint("Row", models.UniqueConstraint(fields=["note"], name="one_note")),
+    ],
+)
+def test_an_index_and_a_trigger_outlive_a_change_which_fires_no_trigger(state: ProjectState, operation: Any) -> None:
+    applied(state, operation)
+    assert_both_work()
+
+
+def test_both_follow_a_renamed_column_and_are_named(state: ProjectState, caplog: pytest.LogCaptureFixture) -> None:
+    applied(state, ops.AlterField("Row", "code", models.TextField(db_column="word")))
+    assert_both_work("word")
+    assert caplog.messages == ["Kept the index one_code of queries_row.", "Kept the trigger audit of queries_row."]
+
+
+@pytest.mark.parametrize("indexed", [True, False])
+def test_what_needs_a_removed_column_is_dropped_and_named(state: ProjectState, caplog: Any, indexed: bool) -> None:
+    applied(state, ops.AlterField("Row", "code", text(20, db_index=indexed)), ops.RemoveField("Row", "code"))
+    assert [each.split()[3] for each in caplog.messages if "removed column code" in each] == ["one_code", "audit"]
+    sql("UPDATE queries_row SET note = 'x'")
+
+
+@pytest.mark.parametrize("words", ["", "IF NOT EXISTS "])
+@pytest.mark.parametrize("rows", [0, FILLED_ROWS])
+def test_a_later_create_replaces_what_was_kept(state: ProjectState, words: str, rows: int) -> None:
+    sql(f"INSERT INTO queries_row (code, log_id) SELECT 'z', 1 FROM json_each('{[0] * rows}')")
+    with CaptureQueriesContext(connection) as queries:
+        state = applied(state, ops.AddField("Row", "more", models.PositiveIntegerField(default=0)))
+    assert any("new__" in each["sql"] for each in queries) == (rows == 0)
+    with connection.cursor() as cursor:
+        assert connection.introspection.get_constraints(cursor, "queries_row")["one_code"]["unique"]
+    trigger = TRIGGER.replace("audit", f'{words}"Audit"').replace("new.code", "'new'")
+    applied(
+        state,
+        ops.RunSQL(f"create index {words}one_code on queries_row (code)"),
+        ops.RunPython(lambda *_: sql(trigger)),
+    )
+    sql("UPDATE queries_row SET code = 'a' WHERE id = 2")
+    assert sql("SELECT note FROM queries_log") == [("first",), ("new",)]
+
+
+def test_a_create_replaces_nothing_that_no_migration_has_kept(state: ProjectState) -> None:
+    applied(state, ops.RunSQL("CREATE INDEX IF NOT EXISTS one_code ON queries_row (code)"))
+    with pytest.raises(OperationalError, match="already exists"):
+        applied(state, ops.RunSQL(INDEX))
+    assert_both_work()
+
+
+def test_what_the_model_no_longer_declares_is_not_kept(state: ProjectState) -> None:
+    unique = models.UniqueConstraint(fields=["note"], name="one_note", opclasses=["text_pattern_ops"])
+    state = applied(state, ops.AddConstraint("Row", unique), ops.RemoveConstraint("Row", "one_note"))
+    applied(state, ops.RenameField("Row", "code", "word"), ops.AlterField("Row", "word", text(9)))
+    query = "SELECT name FROM pragma_index_list('queries_row') WHERE name NOT LIKE '%log_id%'"
+    assert sql(query) == [("one_code",)]
+
+
+@pytest.mark.parametrize(
+    "order", [F("note").desc(nulls_last=True), F("note").desc(nulls_first=True), F("note").asc(nulls_last=True)]
+)
+def test_an_index_may_say_where_null_goes_and_serves_that_order(state: ProjectState, order: Any) -> None:
+    state = applied(state, ops.AddIndex("Row", models.Index(order, name="sorted")), WIDEN)
+    rows = state.apps.get_model("queries", "Row").objects.order_by(order)
+    assert len(rows) == 2  # EXPLAIN alone does not notice a new schema
+    plan = rows.explain()
+    assert "INDEX sorted" in plan and "B-TREE" not in plan
+    applied(state, ops.AddConstraint("Row", models.UniqueConstraint(order, name="one_note")))
+    assert order.nulls_first or order.nulls_last
+
+
+SERIAL = "pg_get_serial_sequence('\"queries_log\"','id')"
+
+
+@pytest.mark.parametrize(
+    ("statement", "params"),
+    [
+        ("SELECT last_value from queries_log_id_seq", None),
+        ('SELECT last_value, is_called::int FROM public."queries_row_id_seq";', None),
+        ("alter sequence queries_log_id_seq restart with %s", [6]),
+        ('-- why\nALTER SEQUENCE IF EXISTS "queries_log_id_seq"\n  RESTART 1000;', None),
+        ("ALTER SEQUENCE queries_row_id_seq RESTART", None),
+        ("ALTER TABLE queries_log ALTER COLUMN id RESTART WITH 50", None),
+        (f'SELECT setval({SERIAL}, coalesce(max("id"), 1), max("id") IS NOT null) FROM "queries_log";', None),
+        (f"SELECT setval({SERIAL}, GREATEST((SELECT max(id) FROM queries_row), 70))", None),
+        (f"SELECT {SERIAL}", None),
+        ("SELECT setval(pg_get_serial_sequence(%s, %s), %s, %s)", ["queries_log", "id", 9, False]),
+        ("SELECT pg_catalog.setval('public.queries_log_id_seq'::regclass, %(n)s, true)", {"n": 20}),
+        ("SELECT setval('queries_log_id_seq', (SELECT max(id) FROM queries_row))", None),
+        ("SELECT setval('queries_log_id_seq', (SELECT last_value FROM queries_row_id_seq) + 4)", None),
+        ("SELECT nextval('queries_log_id_seq')", None),
+        (f"SELECT currval({SERIAL})", None),
+    ],
+)
+def test_a_migration_reads_and_sets_the_next_id(databases: Databases, statement: str, params: Any) -> None:
+    def migrate() -> Any:
+        with tables() as state:
+            rows: list[Any] = []
+            applied(state, ops.RunPython(lambda *_: rows.extend(sql(statement, params))))
+            log = state.apps.get_model("queries", "Log").objects.create()
+            return rows if statement.startswith("SELECT") else None, log.id, log.row_set.create().id
+
+    assert databases.same(migrate).error is None
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT setval('invoice_seq', 5)",
+        "SELECT last_value FROM invoice_seq",
+        "ALTER SEQUENCE queries_log_id_seq RESTART WITH 5 INCREMENT BY 2",
+        "SELECT setval('queries_log_id_seq', 5), setval('queries_row_id_seq', 5)",
+        "SELECT setval('queries_log_id_seq', 5) + 1",
+    ],
+)
+def test_any_other_statement_on_a_sequence_fails_with_advice(state: ProjectState, statement: str) -> None:
+    with pytest.raises(OperationalError, match="run it only there"):
+        applied(state, ops.RunSQL(statement))
+
+
+def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
+    with pytest.raises(OperationalError, match="no such table"):
+        sql("SELECT last_value FROM queries_log_id_seq")
