@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
@@ -96,10 +97,11 @@ class NewRows:
         is left alone, so that the next INSERT of another writer gets a locked id and waits.
         """
         inserts, unpinned = [], set()
+        parse = lru_cache(maxsize=16)(_parse)  # an import repeats a few texts, which may be too long to keep
         for rows in self._all:
             step, ids = rows.step, rows.step.ids[-1]
             try:
-                if not rows.reserved and (locked or rows.known) and (sql := pin(step.statement, ids)):
+                if not rows.reserved and (locked or rows.known) and (sql := pin(step.statement, ids, parse)):
                     inserts.append((rows, sql))
             except CannotPin:
                 if step.pinned is not None and ids.reservable:
@@ -149,14 +151,16 @@ class _Value(NamedTuple):
     parameters_before: int
 
 
-def pin(statement: Statement, ids: NewIds) -> str | None:
+def pin(
+    statement: Statement, ids: NewIds, parse: Callable[[str, frozenset[str]], list[list[_Value]]] | None = None
+) -> str | None:
     """Return the SQL of an INSERT with its ``ids`` written into it, or None if the INSERT already names its ids.
 
     Each row of VALUES uses up one id, even if it is ignored or updates another row. Raise CannotPin for other forms
     of INSERT, and if the ids cannot be reserved.
     """
     column = folded(ids.column)
-    columns, *rows = _parse(statement.sql, {column, *_ROWID_NAMES})
+    columns, *rows = (parse or _parse)(statement.sql, _ROWID_NAMES | {column})
     names = [folded(value.tokens[0].name) for value in columns]
     given = [row[names.index(column)] for row in rows] if column in names else []
     if given and all(_is_explicit(value, statement) for value in given):
@@ -209,7 +213,7 @@ def _edited(sql: str, edits: list[tuple[int, int, str]]) -> str:
     return "".join([*parts, sql[done:]])
 
 
-def _parse(sql: str, key: set[str]) -> list[list[_Value]]:
+def _parse(sql: str, key: frozenset[str]) -> list[list[_Value]]:
     """Return the columns and then the rows of an INSERT ... VALUES that SQLite has accepted. Raise CannotPin.
 
     OR REPLACE and an upsert on the id, whose names are ``key``, are refused. If another row took the same id, a rerun

@@ -69,6 +69,9 @@ class Connection(UnhookedConnection):
                 logger.warning("a database connection was closed with an error: %s", error)
 
 
+SPILL_KIB = 16_000
+"""The changed pages that a writer keeps in memory. With fewer, a bulk write rewrites an index page for each row."""
+
 IN_WAL_MODE = b"\2\2"
 """Bytes 18 and 19 of a database file in WAL mode (https://sqlite.org/fileformat.html)."""
 
@@ -138,6 +141,7 @@ def open_writer(
         connection.pragma("synchronous", 1 if durable else 0)
         keep_wal(connection, keep=True)
         connection.wal_autocheckpoint(0)
+        connection.pragma("cache_spill", -SPILL_KIB)
     except BaseException:
         connection.close()
         raise

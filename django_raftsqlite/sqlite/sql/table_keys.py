@@ -42,7 +42,7 @@ class TableKeys:
 
     name: str
     columns: list[str]
-    stored: range
+    stored: slice
     identity: Unique
     uniques: list[Unique]
     parents: list[tuple[str, list[str], list[str]]]
@@ -63,7 +63,7 @@ class TableKeys:
 
     def pick(self, row: Sequence[Any], columns: Sequence[str]) -> Row:
         """Return the values of some columns of a row."""
-        return tuple(row[self.columns.index(column)] for column in columns)
+        return tuple([row[self.columns.index(column)] for column in columns])
 
     def among(self, rows: int) -> str:
         """Return a condition for so many rows, whose names are the parameters."""
@@ -129,7 +129,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     return TableKeys(
         table,
         columns,
-        range(table in NAMED_BY_UNIQUE_KEY, len(columns)),
+        slice(table in NAMED_BY_UNIQUE_KEY, len(columns)),
         identity,
         uniques,
         [parent for parent in parents if set(parent[1]) <= set(columns)],

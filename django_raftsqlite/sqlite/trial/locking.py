@@ -68,7 +68,11 @@ class Locking:
         self._recorder = recorder
         self._keys_of = keys_of
         self._locker = locker
-        self._holders = holders
+        others = [holder for name, holder in holders.items() if name != locker.transaction]
+        self._holders = holders if others else {}
+        # Only the rows of tables in which others hold or await a lock are compared one by one.
+        self._contended = {table for holder in others for table in holder.held}
+        self._contended |= {holder.wanted.table for holder in others if holder.wanted}
         mine = holders.get(locker.transaction)
         self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
         self._references: list[Reference] = []
@@ -111,7 +115,7 @@ class Locking:
         if self._holders:
             new = {row.lock for row in touched.rows if row.operation == "INSERT"}
             self._acquire(locks, new)
-            if references := [each for each in touched.references() if self._blockers(each.parent)]:
+            if references := [each for each in touched.references(self._contended) if self._blockers(each.parent)]:
                 self._references += references
                 # The statement will run again, and may then get other rowids.
                 numbered = new.intersection(row.lock for row in touched.rows if row.table.is_named_by_rowid)
@@ -123,8 +127,8 @@ class Locking:
         return result
 
     def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
-        touched, target = TouchedRows(self._connection, self._keys_of), target_table(statement.sql)
-        return touched.record(lambda: run(self._connection, statement), target, self._recorder.shadow), touched
+        touched = TouchedRows(self._connection, self._keys_of)
+        return touched.record(lambda: run(self._connection, statement), statement.sql, self._recorder.shadow), touched
 
     def _wait_for_colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> None:
         """Raise Blocked if a write collided with a row that another transaction has changed or deleted.
@@ -262,7 +266,9 @@ class Locking:
             self._wait_for(RowLock(table, WHOLE, ADMISSION) for table in sorted({lock.table for lock in locks}))
             self._admitted = True  # from now on, a transaction that waits for a table may be waiting for this one
         for place, lock in enumerate(locks):
-            self._wait_for([lock._replace(mode=LOCKED)], (each for each in islice(locks, place) if each not in new))
+            if lock.table in self._contended or not lock.table:
+                earlier = (each for each in islice(locks, place) if each not in new)
+                self._wait_for([lock._replace(mode=LOCKED)], earlier)
 
     def _wait_for(self, requests: Iterable[RowLock], granted: Iterable[RowLock] = ()) -> None:
         for request in requests:

@@ -6,21 +6,25 @@ import hashlib
 from array import array
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import apsw
 
-from ..entry import Pinned, Result, Row, RowLock, pack, result_digest
+from ..entry import Pinned, Result, Row, RowLock, new_packer, pack, result_digest
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.row_locks import CHANGED, KEY, LOCKED, MAX_KEYS, WHOLE
-from ..replay.rowids import watching
 from ..replay.table_digest import hash_tables, stored_values
-from ..service_tables import IN_COMMIT_ORDER
+from ..service_tables import IN_COMMIT_ORDER, INVERTED
 from ..sql.table_keys import TableKeys, values_clause
-from ..text import folded, quoted
+from ..text import folded, quoted, target_table
 
 KeysOf = Callable[[str], TableKeys | None]
+
+_ROWIDS_PER_QUERY = 10_000
 
 
 @dataclass(slots=True)
@@ -45,9 +49,10 @@ class TouchedRow:
     @property
     def lock(self) -> RowLock:
         """The lock on the row itself. As on PostgreSQL, a change of a unique column makes references wait."""
-        rekeyed = any(self.changed.intersection(unique.expressions) for unique in self.table.uniques)
+        table = self.table
+        rekeyed = self.replaced and any(self.changed.intersection(unique.expressions) for unique in table.uniques)
         mode = LOCKED | CHANGED | (KEY if rekeyed or self.operation == "DELETE" else 0)
-        return RowLock(self.table.name, self.table.identity.key(self.table.identify(self.values)), mode)
+        return RowLock(table.name, table.identity.key(table.identify(self.values)), mode)
 
 
 class Reference(NamedTuple):
@@ -72,7 +77,7 @@ class TouchedRows:
     """A recording of the rows that one statement writes.
 
     SQLite's session extension misses an UPDATE that changes no value. The update hook misses tables without rowids,
-    and the rows that OR REPLACE deletes. So both are used.
+    and the rows that OR REPLACE deletes. So both are used, unless the statement can only add rows.
 
     ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables.
     """
@@ -84,91 +89,120 @@ class TouchedRows:
         self._written: set[str] = set()
         self._digest = hashlib.blake2b(digest_size=16)
         self._is_recorded = True
+        self._pack = new_packer().pack
         self.rows: list[TouchedRow] = []
         self.tables: set[str] = set()
         self._all_rowids: defaultdict[str, array[int]] = defaultdict(lambda: array("q"))
 
-    def record(self, run: Callable[[], Result], target: str, shadow: frozenset[str]) -> Result:
-        """Run a statement that writes to the table ``target``. Changes of the ``shadow`` tables are left out."""
-        session = apsw.Session(self._connection, "main")
+    def record(self, run: Callable[[], Result], sql: str, shadow: frozenset[str]) -> Result:
+        """Run the write ``sql`` by calling ``run``. Changes of the ``shadow`` tables are left out."""
+        target = self._keys_of(target_table(sql))
+        if _only_adds_rows(sql, target):
+            return self._watch(run, target, shadow, None)
 
         def is_recorded(table: str) -> bool:
+            if table.startswith(INVERTED):
+                return False
             self._written.add(folded(table))
             return table not in shadow
 
-        def changed(table: str, rowid: int) -> None:
-            self._all_rowids[table].append(rowid)
-            if len(self._rowids) <= MAX_KEYS and table not in shadow:
-                self._rowids[table, rowid] = None
-            if session.memory_used > MAX_MEMORY_BYTES:
-                self._written.add(folded(table))
-                session.enabled = False
-
-        try:
+        with closing(apsw.Session(self._connection, "main")) as session:
             session.config(apsw.SQLITE_SESSION_OBJCONFIG_ROWID, True)
             session.config(apsw.SQLITE_SESSION_OBJCONFIG_SIZE, True)
             session.table_filter(is_recorded)
             session.attach()
-            with watching(self._connection, changed):
-                result = run()
-            self._collect(session, target, result.rowcount)
-            return result
-        finally:
-            session.close()
+            return self._watch(run, target, shadow, session)
 
-    def _collect(self, session: apsw.Session, target: str, rowcount: int) -> None:
-        few = max(len(self._rowids), rowcount) <= MAX_KEYS and session.changeset_size <= MAX_MEMORY_BYTES
+    def _watch(
+        self,
+        run: Callable[[], Result],
+        target: TableKeys | None,
+        shadow: frozenset[str],
+        session: apsw.Session | None,
+    ) -> Result:
+        rowids, all_rowids, recording = self._rowids, self._all_rowids, session
+
+        def changed(_action: int, _schema: str, table: str, rowid: int) -> None:
+            nonlocal recording
+            all_rowids[table].append(rowid)
+            if len(rowids) <= MAX_KEYS and table not in shadow:
+                rowids[table, rowid] = None
+            if recording is not None and recording.memory_used > MAX_MEMORY_BYTES:
+                recording.enabled, recording = False, None
+
+        self._connection.set_update_hook(changed)
         try:
-            rows = self._read(session) if few and session.enabled else None
+            result = run()
+        finally:
+            self._connection.set_update_hook(None)
+        self._written.update(map(folded, all_rowids))
+        self._collect(session, target, result.rowcount)
+        return result
+
+    def _collect(self, session: apsw.Session | None, target: TableKeys | None, rowcount: int) -> None:
+        fits = session is None or (session.enabled and session.changeset_size <= MAX_MEMORY_BYTES)
+        try:
+            rows = self._read(session) if fits and max(len(self._rowids), rowcount) <= MAX_KEYS else None
         except (UnicodeDecodeError, apsw.SQLError):
             rows = None
-        table = self._keys_of(target)
-        if rows is None or (table is not None and not table.has_rowid and len(rows) < rowcount):
+        if rows is None or (target is not None and not target.has_rowid and len(rows) < rowcount):
             self.tables = set(filter(self._keys_of, self._written))
-            if session.enabled:
+            if session is not None and session.enabled:
                 session.changeset_stream(self._digest.update)
-            self._is_recorded = session.enabled
+            else:
+                self._is_recorded = False
             return
         self.rows = [row for row in rows if (row.table.name, row.operation) != (IN_COMMIT_ORDER, "INSERT")]
-        for row in sorted(self.rows, key=lambda row: row.lock) if len(self.rows) > 1 else self.rows:
-            stored = [row.values[place] for place in row.table.stored]
-            self._digest.update(pack((row.table.name, row.operation, stored, row.replaced)))
+        # Sort the rows, since the statement's pinned form may write them in another order.
+        changes = ((row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows)
+        self._digest.update(b"".join(sorted(map(self._pack, changes))))
 
     def digest(self) -> bytes:
         """Return a hash that says which rows changed, from what and to what. Call before any further write.
 
-        If the changes were too large to record, the hash leaves out the former values, and reads the new ones row by
-        row. An equal hash then still means that the statement has left the same rows behind.
+        If the changes were too large to record, the hash leaves out the former values, and reads the new ones back.
+        An equal hash then still means that the statement has left the same rows behind.
         """
         digest = self._digest.copy()
         if not self._is_recorded:
             rowids = {folded(table): each for table, each in self._all_rowids.items()}
             for table in sorted(self.tables & rowids.keys()):
                 digest.update(pack(table) + rowids[table].tobytes())
-                sql = f"SELECT {stored_values(self._connection, table)} FROM {quoted(table)} WHERE _rowid_ = ?"
-                for row in self._connection.executemany(sql, zip(rowids[table])):
-                    digest.update(pack(row))
+                for row in self._remaining(table, rowids[table]):
+                    digest.update(self._pack(row))
             digest.update(hash_tables(self._connection, sorted(self.tables - rowids.keys())))
         return digest.digest()
 
-    def _read(self, session: apsw.Session) -> list[TouchedRow] | None:
+    def _remaining(self, table: str, rowids: array[int]) -> Iterator[Row]:
+        """Yield the stored values of those rows that still exist."""
+        select = f"SELECT {stored_values(self._connection, table)} FROM {quoted(table)}"
+        sql = f"{select} WHERE _rowid_ IN (SELECT value FROM json_each(?)) ORDER BY _rowid_"
+        for start in range(0, len(rowids), _ROWIDS_PER_QUERY):
+            yield from self._connection.execute(sql, (str(rowids[start : start + _ROWIDS_PER_QUERY].tolist()),))
+
+    def _read(self, session: apsw.Session | None) -> list[TouchedRow] | None:
         """Return the rows in the order in which they were written, or None if they take too much memory."""
         changes: dict[tuple[str, Row], tuple[Any, str, bool]] = {}
         primary: dict[str, list[int]] = {}
-        for change in apsw.Changeset.iter(session.changeset()):
+        for change in () if session is None else apsw.Changeset.iter(session.changeset()):
             name, values = folded(change.name), change.old or change.new or ()
-            primary[name] = sorted(change.pk_columns)
+            if name not in primary:
+                primary[name] = sorted(change.pk_columns)
             changes[name, _at(values, primary[name])] = values, change.op, change.indirect
         rows, size = [], 0
-        for written, rowid in self._rowids:
-            if (table := self._keys_of(folded(written))) is not None:
-                for found in self._connection.execute(f"{table.select} WHERE _rowid_ = ?", (rowid,)).fetchall():
-                    size += sum(len(value) for value in found if isinstance(value, str | bytes))
+        for written, group in groupby(self._rowids, itemgetter(0)):
+            if (table := self._keys_of(folded(written))) is None:
+                continue
+            rowids = [(rowid,) for _, rowid in group]
+            for found in self._connection.executemany(f"{table.select} WHERE _rowid_ = ?", rowids):
+                if (size := size + len(self._pack(found))) > MAX_MEMORY_BYTES:
+                    return None
+                if session is None:
+                    rows.append(TouchedRow(table, found, {}, "INSERT"))
+                else:
                     key = table.name, _at(found, primary.get(table.name, []))
                     rows.append(_touched(table, found, *changes.pop(key, ((), "UPDATE", False))))
-            if size > MAX_MEMORY_BYTES:
-                return None
-        for (name, _), (values, operation, indirect) in sorted(changes.items(), key=lambda item: pack(item[0])):
+        for (name, _), (values, operation, indirect) in sorted(changes.items(), key=lambda item: self._pack(item[0])):
             if (table := self._keys_of(name)) is not None:
                 now = values
                 if operation != "DELETE":
@@ -182,15 +216,16 @@ class TouchedRows:
         """Return the locks on the rows and on their unique values, or on their tables."""
         locks = [RowLock(table, WHOLE, LOCKED | CHANGED | (KEY if deletes else 0)) for table in sorted(self.tables)]
         for row in self.rows:
-            keys = () if row.operation == "DELETE" else row.table.unique_keys(row.values)
-            locks += [row.lock, *(RowLock(row.table.name, key, LOCKED | CHANGED) for key in keys)]
+            locks.append(row.lock)
+            if row.table.uniques and row.operation != "DELETE":
+                locks += [RowLock(row.table.name, key, LOCKED | CHANGED) for key in row.table.unique_keys(row.values)]
         return locks
 
-    def references(self) -> Iterator[Reference]:
-        """Yield the references that the statement wrote."""
+    def references(self, parents: set[str]) -> Iterator[Reference]:
+        """Yield the references to the tables ``parents`` that the statement wrote."""
         for row in self.rows:
             for name, columns, referenced in row.table.parents:
-                parent = self._keys_of(name)
+                parent = self._keys_of(name) if name in parents else None
                 if parent is not None and (row.operation == "INSERT" or not row.changed.isdisjoint(columns)):
                     for key in self._identify(parent, referenced, row.table.pick(row.values, columns)):
                         yield Reference(RowLock(name, parent.identity.key(key), KEY), row, columns)
@@ -213,24 +248,33 @@ class TouchedRows:
             return None
         if not self._written:
             return []
-        if not rows or table.has_triggers or any(None in table.identify(row.values) for row in rows):
+        unnamed = not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows)
+        if not rows or table.has_triggers or unnamed:
             return None
         # UPDATE FROM goes by rowid, but rows that pass a unique value on must be written in their first order.
         ordered = bool(table.uniques) and list(self._rowids) != sorted(self._rowids)
         sql, columns = _rewritten(table, rows, upsert=ordered and "_rowid_" not in table.columns)
-        parameters = [value for row in rows for value in table.pick(row.values, columns)]
+        places = [*map(table.columns.index, columns)]
+        parameters = [row.values[place] for row in rows for place in places]
         if not sql or len(parameters) > self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER):
             return None
         return [Pinned(sql, parameters, result_digest(0, Result(rowcount=rowcount)))]
 
 
+def _only_adds_rows(sql: str, table: TableKeys | None) -> bool:
+    """Return whether a write certainly changes no existing row, and all its new rows have rowids."""
+    plain = table is not None and table.reservable and not table.has_triggers
+    return plain and sql.startswith("INSERT INTO") and "CONFLICT" not in sql.upper()
+
+
 def _at(values: Any, places: list[int]) -> Row:
-    return tuple(values[place] for place in places)
+    return tuple(map(values.__getitem__, places))
 
 
 def _touched(table: TableKeys, now: Any, before: Any, operation: str, indirect: bool) -> TouchedRow:
-    former = enumerate(before if operation == "UPDATE" else ())
-    replaced = {place: value for place, value in former if value is not apsw.no_change}
+    if operation != "UPDATE":
+        return TouchedRow(table, now, {}, operation, indirect)
+    replaced = {place: value for place, value in enumerate(before) if value is not apsw.no_change}
     changed = {place: value for place, value in replaced.items() if pack(value) != pack(now[place])}
     return TouchedRow(table, now, changed, operation, indirect)
 
@@ -243,7 +287,7 @@ def _rewritten(table: TableKeys, rows: list[TouchedRow], *, upsert: bool) -> tup
     places = sorted({place for row in rows for place in row.replaced})
     changed = [table.columns[place] for place in places] or table.columns[-1:]
     if upsert or "INSERT" in operations:
-        columns = [table.columns[place] for place in table.stored]
+        columns = table.columns[table.stored]
         sql = f"INSERT INTO {name} ({', '.join(columns)}) {values_clause(len(rows), len(columns))}"
         if "UPDATE" in operations:
             assigned = ", ".join(f"{column} = excluded.{column}" for column in changed)
