@@ -13,6 +13,7 @@ from django.db.backends.base.validation import BaseDatabaseValidation
 from .checks import caches as cache_checks
 from .checks import compatibility as compatibility_checks
 from .checks import contrib as contrib_checks
+from .checks import libraries as library_checks
 from .checks import node as node_checks
 from .checks import search as search_checks
 from .checks import settings as settings_checks
@@ -55,6 +56,7 @@ def check_settings(
             found += check_alias(alias, settings_dict)
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
+    found += library_checks.of_project(configurations)
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
     found += compatibility_checks.of_constraints(configurations)

@@ -1,0 +1,54 @@
+"""A site learns before it runs which triggers, column types and apps lose their effect here."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from .test_contrib_checks import SWITCH, messages, site
+
+MODELS = """
+from types import SimpleNamespace
+from django.contrib.postgres.search import SearchVectorField
+models.options.DEFAULT_NAMES += ("triggers",)
+
+def typed(choose):
+    return type("Typed", (models.TextField,), {"db_type": lambda self, connection: choose(connection)})()
+
+class Member(models.Model):
+    mailbox = typed(lambda _: "citext")
+    aliases = fields.ArrayField(typed(lambda _: "citext"))
+    nickname = typed(lambda connection: "CITEXT" if connection.vendor == "postgresql" else "text")
+    path = typed(lambda _: "ltree")
+    period = typed(lambda _: "interval")
+    code = typed(lambda _: "character varying(3)")
+    data = typed(lambda connection: "jsonb" if connection.vendor == "postgresql" else "text")
+    place = typed(lambda connection: connection.ops.geo_db_type())
+    vector = SearchVectorField()
+    for name in "Binary Boolean Date DateTime Duration Float GenericIPAddress JSON PositiveInteger Time UUID".split():
+        vars()[name.lower()] = getattr(models, f"{name}Field")()
+
+class Kept(Member):
+    class Meta:
+        proxy, triggers = True, [SimpleNamespace(name="soft_delete")]
+"""
+ELSEWHERE = """
+class Elsewhere:
+    def allow_migrate(self, *args, **hints):
+        return False
+DATABASE_ROUTERS = [Elsewhere()]
+"""
+
+
+def test_triggers_column_types_and_apps_are_named_only_where_they_lose_their_effect(tmp_path: Path) -> None:
+    project = site(tmp_path, MODELS)
+    (tmp_path / "watson.py").touch()
+    installed = "INSTALLED_APPS += ['watson']\n"
+    project.use("on", installed + SWITCH)
+    found = messages(project)
+    assert found["W061"].endswith(": shop.Kept.soft_delete.")
+    columns = found["W062"].replace("shop.Member.", "").rpartition(": ")[2]
+    assert columns == "mailbox (citext), aliases (citext[]), nickname (citext), path (ltree), period (interval)."
+    assert "The app watson does less" in found["W063"]
+    for name, settings in (("off", ""), ("elsewhere", SWITCH + ELSEWHERE)):
+        project.use(name, installed + settings)
+        assert not {"W061", "W062", "W063"} & set(messages(project))
