@@ -7,15 +7,16 @@ import weakref
 from typing import Final
 
 from ..common.clock import monotonic
-from ..common.protocols import POSTGRESQL_FUNCTIONS_SINCE, ROW_LOCKS_SINCE
+from ..common.protocols import POSTGRESQL_FUNCTIONS_SINCE, QUICK_REGEX_SINCE, ROW_LOCKS_SINCE
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
 from ..sqlite.determinism.names import scan
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
-from ..sqlite.errors import POSTGRESQL_PREFIX
+from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.tables import read_protocol
+from ..sqlite.text import renamed
 from .reading import Readers
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
@@ -66,14 +67,15 @@ class UpgradeUnfinished(NotSupportedError):
     """A write needs functions that the members of the previous release lack. The write was not sent."""
 
 
-def refuse_if_members_lack(node: Node, readers: Readers, sql: str, timeout: float) -> None:
-    """Raise NotSupportedError if a write calls a function `pg1_*` before the cluster's protocol version has those.
+def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> str:
+    """Return a write's SQL with functions that all members have: until they have `pg2_regex`, it calls `pg1_regex`.
 
+    Raise NotSupportedError if the write calls a function `pg1_*` before the cluster's protocol version has those.
     A new cluster begins at the oldest version, so there the write waits until the leader has raised the version.
     """
-    if node in _upgraded or POSTGRESQL_PREFIX not in sql.lower():
-        return
-    used = sorted(name for name in scan(sql).names if name.startswith(POSTGRESQL_PREFIX))
+    if node in _upgraded or not any(map(sql.lower().__contains__, POSTGRESQL_PREFIXES)):
+        return sql
+    used = sorted(name for name in scan(sql).names if name.startswith(POSTGRESQL_PREFIXES))
     deadline = monotonic() + timeout
     while used and (version := read_protocol(readers.idle().connection)) < POSTGRESQL_FUNCTIONS_SINCE:
         if version >= ROW_LOCKS_SINCE or monotonic() >= deadline:
@@ -84,8 +86,11 @@ def refuse_if_members_lack(node: Node, readers: Readers, sql: str, timeout: floa
                 "Start all members with this release."
             )
         time.sleep(_POLL_SECONDS)
-    if used:
+    if used and version >= QUICK_REGEX_SINCE:
         _upgraded.add(node)
+    elif "pg2_regex()" in used:
+        return renamed(sql, {"pg2_regex": "pg1_regex"})
+    return sql
 
 
 def _status_when_connected(node: Node, timeout: float) -> NodeStatus:

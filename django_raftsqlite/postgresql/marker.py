@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ..sqlite.errors import POSTGRESQL_PREFIX
+from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.text import outer_tokens, tokens
 
 MARKER = "raftsqlite_compatibility"
@@ -46,10 +46,10 @@ def definitions(sql: str) -> list[str]:
 def needing_our_functions(connection: Any) -> Iterator[str]:
     """Name the parts of the schema that call a function, or use a collation, which plain SQLite does not have."""
     query = "SELECT type, name, sql FROM sqlite_schema WHERE instr(sql, ?) AND sql NOT LIKE 'CREATE VIRTUAL%'"
-    for kind, name, sql in look_up(connection, query, POSTGRESQL_PREFIX):
+    for kind, name, sql in look_up(connection, query, "pg"):
         for part in definitions(sql) if kind == "table" else [sql]:
             first, second, *_ = words = [*tokens(part), *tokens(" ;")]
-            if not any(word.kind == "word" and word.text.startswith(POSTGRESQL_PREFIX) for word in words):
+            if not any(word.kind == "word" and word.text.startswith(POSTGRESQL_PREFIXES) for word in words):
                 continue
             if kind != "table":
                 yield f"the {kind} {name}"

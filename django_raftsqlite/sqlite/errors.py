@@ -116,7 +116,7 @@ def _converted(exc: Exception) -> StatementError:
     function = user_function(exc)
     if (
         function is not None
-        and function.startswith(POSTGRESQL_PREFIX)
+        and function.startswith(POSTGRESQL_PREFIXES)
         and isinstance(exc, Error)
         and type(exc) in POSTGRESQL_CODES
     ):
@@ -135,8 +135,8 @@ def _converted(exc: Exception) -> StatementError:
     return StatementError(apsw.SQLITE_ERROR, _described(exc), "function")
 
 
-POSTGRESQL_PREFIX = "pg1_"
-"""The beginning of the names of the SQL functions that compute PostgreSQL's answers."""
+POSTGRESQL_PREFIXES = ("pg1_", "pg2_")
+"""The beginnings of the names of the SQL functions that compute PostgreSQL's answers."""
 POSTGRESQL_CODES: dict[type[Error], int] = {
     error: apsw.SQLITE_ERROR | number << 8
     for number, error in enumerate((DataError, NotSupportedError, ProgrammingError), start=200)
@@ -172,7 +172,7 @@ def _unnamed(traceback: TracebackType) -> str:
     """Describe a window function or a collation, whose name APSW omits. Its module shows whether it is ours."""
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(traceback))
     ours = any(each.startswith("django_raftsqlite.postgresql.") for each in modules)
-    return f"{POSTGRESQL_PREFIX}*" if ours else "window function or collation"
+    return "pg1_*" if ours else "window function or collation"
 
 
 _FRAME = re.compile(r"user-defined-(?:scalar|aggregate(?:-step|-final)?)-(.+)|window-function-|Collation_callback")

@@ -8,7 +8,7 @@ A function reports a bad value by raising DataError, and a case that is not impl
 both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exception of the same name.
 
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
-- ``casts`` converts from and to text, and ``regex`` translates regular expressions.
+- ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
 - ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
 - ``unicode`` reads the frozen tables in ``data``.
 """
@@ -18,13 +18,13 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from . import arrays, casts, decimals, json, numbers, regex, search, text, times, trigrams, unaccent
+from . import arrays, casts, decimals, json, numbers, quick_regex, regex, search, text, times, trigrams, unaccent
 
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
 _MODULES: Final[tuple[ModuleType, ...]] = (
-    *(arrays, casts, decimals, json, numbers, regex, text, times),
+    *(arrays, casts, decimals, json, numbers, quick_regex, regex, text, times),
     *(search, trigrams, unaccent),
 )
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...exceptions import DataError, NotSupportedError
 from ...sqlite.determinism import patterns
@@ -23,8 +23,9 @@ Ranges = list[tuple[int, int]]
 
 MAX_LENGTH: Final = 10_000
 MAX_DEPTH: Final = 50
-_MAX_TRANSLATED: Final = 1_000_000
-_LAST: Final = 0x10FFFF
+MAX_TRANSLATED: Final = 1_000_000
+LAST: Final = 0x10FFFF
+ANY, NOTHING = "(?s:.)", r"[^\x00-\U0010ffff]"
 
 _CONTROLS: Final = dict(zip("abBefnrtv", "\a\b\\\x1b\f\n\r\t\v", strict=True))
 _SHORTHANDS: Final = {"d": "digit", "s": "space", "w": "word"}
@@ -56,13 +57,15 @@ def _complement(ranges: Iterable[tuple[int, int]]) -> Ranges:
         if low > start:
             found.append((start, low - 1))
         start = max(start, high + 1)
-    return [*found, (start, _LAST)] if start <= _LAST else found
+    return [*found, (start, LAST)] if start <= LAST else found
 
 
-class _Translator:
+class Translator:
     """A reader of one pattern. The result holds for texts whose characters are at most ``highest``."""
 
     def __init__(self, pattern: str, *, ignores_case: bool, highest: int) -> None:
+        if len(pattern) > MAX_LENGTH:
+            raise _unsupported(f"more than {MAX_LENGTH} characters")
         self._pattern, self._at = pattern, 0
         self._ignores_case, self._highest = ignores_case, highest
         self._dot_stops = self._anchors_at_lines = self._expanded = False
@@ -112,10 +115,16 @@ class _Translator:
         while self._at < len(self._pattern) and self._pattern[self._at] != ")":
             part = self._constraint(depth)
             parts.append(self._atom(depth) + self._quantifier() if part is None else part)
-            if (size := size + len(parts[-1])) > _MAX_TRANSLATED:
+            if (size := size + len(parts[-1])) > MAX_TRANSLATED:
                 raise _invalid("regular expression is too complex")
             self._skip_comments()
+        return self._joined(parts, depth)
+
+    def _joined(self, parts: list[str], depth: int) -> str:  # noqa: ARG002 - for a subclass
         return "".join(parts)
+
+    def _boundary(self, letter: str) -> str:
+        return _BOUNDARIES[letter].format(self._set(self._class("word")))
 
     def _group(self, opening: str, depth: int) -> str:
         inner = self._sequence(depth + 1)
@@ -129,7 +138,7 @@ class _Translator:
             start, end = (r"(?<![^\n])", r"(?![^\n])") if self._anchors_at_lines else (r"\A", r"\Z")
             return {"^": start, "$": end}.get(found[0], found[0])
         if found := self._take(r"\\([mMyY])|\[\[:([<>]):\]\]"):
-            return _BOUNDARIES[found[1] or {"<": "m", ">": "M"}[found[2]]].format(self._set(self._class("word")))
+            return self._boundary(found[1] or {"<": "m", ">": "M"}[found[2]])
         if found := self._take(r"\(\?<?[=!]"):
             return self._group(found[0], depth)
         return None
@@ -145,7 +154,7 @@ class _Translator:
         if self._take(r"[*+?]|\{[0-9]"):
             raise _invalid("quantifier operand invalid")
         if self._take(r"\."):
-            return r"[^\n]" if self._dot_stops else "(?s:.)"
+            return r"[^\n]" if self._dot_stops else ANY
         if self._take(r"\["):
             return self._bracket()
         if found := self._take(r"\\([1-9])(?![0-9])"):
@@ -224,37 +233,54 @@ class _Translator:
             return [(table.get(low, low),) * 2 for table in tables]
         return [(low, high), *((to, to) for table in tables for code, to in table.items() if low <= code <= high)]
 
+    def _merged(self, ranges: Ranges) -> Ranges:
+        return _complement([*_complement(ranges), (self._highest + 1, LAST)])
+
     def _set(self, ranges: Ranges) -> str:
-        merged = _complement([*_complement(ranges), (self._highest + 1, _LAST)])
+        merged = self._merged(ranges)
         written = (f"\\U{low:08x}" + f"-\\U{high:08x}" * (low < high) for low, high in merged)
-        return f"[{''.join(written)}]" if merged else r"[^\x00-\U0010ffff]"
+        return f"[{''.join(written)}]" if merged else NOTHING
+
+
+class Prepared(NamedTuple):
+    """A translated pattern. It is surely quick up to ``quick_length``. ``symbol`` converts the text's characters."""
+
+    search: Callable[[str], Any]
+    translated: str
+    quick_length: float
+    symbol: Callable[[str], str] | None = None
 
 
 @lru_cache(maxsize=256)
-def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> tuple[Callable[[str], Any], str, float]:
-    """Return a pattern's search function, its translation, and the length up to which a search is surely quick.
-
-    Raise DataError if PostgreSQL rejects the pattern, and NotSupportedError if there is no translation.
-    """
-    if len(pattern) > MAX_LENGTH:
-        raise _unsupported(f"more than {MAX_LENGTH} characters")
-    translator = _Translator(pattern, ignores_case=bool(ignores_case), highest=127 if only_ascii else _LAST)
+def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> Prepared:
+    """Translate a pattern. Raise DataError if PostgreSQL rejects it, and NotSupportedError if we cannot."""
+    translator = Translator(pattern, ignores_case=bool(ignores_case), highest=127 if only_ascii else LAST)
     translated = translator.translate()
     try:
-        return re.compile(translated).search, translated, patterns.quick_length(translated)
+        return Prepared(re.compile(translated).search, translated, patterns.quick_length(translated))
     except re.error as error:
         raise _unsupported(f"this form: {error.msg}") from None
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's function on one connection."""
-    bounded = patterns.limited(lambda pattern, text: re.search(pattern, text) is not None, registry.search_seconds)
+def matcher(prepare: Callable[[str, int, bool], Prepared], seconds: float) -> Callable[..., Any]:
+    """Return the SQL function that searches with these translations, for so many seconds in each text."""
+    bounded = patterns.limited(lambda pattern, text: re.search(pattern, text) is not None, seconds)
 
     def matches(text: Any, pattern: Any, ignores_case: int) -> Any:
         if text is None or pattern is None:
             return None
         text = str(text)
-        search, translated, quick_length = prepared(str(pattern), ignores_case, text.isascii())
-        return search(text) is not None if len(text) <= quick_length else bounded(translated, text)
+        search, translated, quick_length, symbol = prepare(str(pattern), ignores_case, text.isascii())
+        if symbol:
+            text = "".join(map(symbol, text))
+        try:
+            return search(text) is not None if len(text) <= quick_length else bounded(translated, text)
+        except TimeoutError:
+            raise patterns.too_slow(str(pattern), seconds) from None  # nobody would recognize the translation
 
-    registry.create_function("pg1_regex", 3, matches, deterministic=True)
+    return matches
+
+
+def register(registry: FunctionRegistry) -> None:
+    """Register this module's function on one connection."""
+    registry.create_function("pg1_regex", 3, matcher(prepared, registry.search_seconds), deterministic=True)

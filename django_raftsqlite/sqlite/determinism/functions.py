@@ -14,7 +14,7 @@ import apsw
 
 from ...exceptions import OperationalError
 from ..entry import Counts
-from ..errors import POSTGRESQL_PREFIX
+from ..errors import POSTGRESQL_PREFIXES
 from . import clock
 from .extensions import Extension, Library, SetupResult, install
 from .names import Names, registrations, scan, without_kind
@@ -65,7 +65,7 @@ class FunctionRegistry:
         return loaded.union(
             name
             for (name, _), registered in self._names.items()
-            if name not in _OURS and not name.startswith(POSTGRESQL_PREFIX) and not _is_djangos(registered)
+            if name not in _OURS and not name.startswith(POSTGRESQL_PREFIXES) and not _is_djangos(registered)
         )
 
     def create_function(

@@ -18,7 +18,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
-from math import inf, prod
+from math import inf
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -65,6 +65,17 @@ def limited(search: Search, limit: float) -> Search:
         return process.search(pattern, text, limit)
 
     return regexp
+
+
+def too_slow(pattern: str, limit: float) -> TimeoutError:
+    """Return the error for a search that was ended after ``limit`` seconds."""
+    return TimeoutError(f"a regular expression took more than {limit:g} s for one text: {pattern[:80]!r}")
+
+
+def widths(pattern: str) -> tuple[int, int]:
+    """Return the least and the greatest length of a match. Raises re.error."""
+    least, most = importlib.import_module("re._parser").parse(pattern).getwidth()
+    return least, most
 
 
 def quick_length(pattern: str) -> float:
@@ -127,9 +138,13 @@ def _price(pattern: str) -> PatternCost:
 
 
 def _sum(items: Iterable[Any]) -> PatternCost:
-    prices = [_price_of_item(str(operation), argument) for operation, argument in items]
-    steps, ways = sum(price.steps for price in prices), prod(price.ways for price in prices)
-    return PatternCost(steps, ways, sum(price.loops for price in prices))
+    steps, ways, loops, open_loops = 0.0, 1.0, 0, 0
+    for operation, argument in items:
+        price = _price_of_item(str(operation), argument)
+        steps, ways, loops = steps + price.steps, ways * price.ways, max(loops, open_loops + price.loops)
+        if str(operation) not in {"ASSERT", "ASSERT_NOT", "ATOMIC_GROUP"}:  # no search backtracks into these
+            open_loops += price.loops
+    return PatternCost(steps, ways, loops)
 
 
 def _price_of_item(operation: str, argument: Any) -> PatternCost:
@@ -187,7 +202,7 @@ class _Process:
         if not answer:
             self.end()
             if self.popen.returncode == -signal.SIGALRM:
-                raise TimeoutError(f"a regular expression took more than {limit:g} s for one text: {pattern[:80]!r}")
+                raise too_slow(pattern, limit)
             raise OSError(
                 f"the process that matches the regular expression {pattern[:80]!r} ended with {self.popen.returncode}"
             )
