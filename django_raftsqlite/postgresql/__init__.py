@@ -1,7 +1,7 @@
 """PostgreSQL's answers to ORM calls, for an alias with ``OPTIONS["compatibility"] = "postgresql"``.
 
 Everything happens where Django writes SQL. Such an alias has its own features, operations, schema editor and
-compilers, so no class of Django is patched, and other aliases are unaffected.
+compilers, so other aliases are unaffected. ``library_compilers`` extends these compilers to a library's own.
 
 - ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
@@ -9,6 +9,7 @@ compilers, so no class of Django is patched, and other aliases are unaffected.
 - ``containers`` stores and reads JSON and arrays, and ``container_schema`` declares their columns and indexes.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
+- ``index_terms`` and ``grouping`` choose the forms of a query for which SQLite uses an index.
 - ``constraints`` and ``columns`` are parts of the schema editor.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
 """

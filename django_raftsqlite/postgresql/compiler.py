@@ -6,15 +6,17 @@ import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import Any
 
 import django
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, ProgrammingError
+from django.db.models import Max, Min
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.db.models.sql import compiler as django_compiler
+from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
 from ..dbapi.capabilities import UpgradeUnfinished
@@ -22,11 +24,13 @@ from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .containers import is_array
-from .expressions import decimals, search, types
+from .expressions import decimals, own_sql, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
-from .translations import is_customized, translations_of
+from .grouping import GroupingByKeys, source_of_extremes
+from .index_terms import with_index_terms
+from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 
@@ -39,6 +43,7 @@ class Translating(django_compiler.SQLCompiler):
 
     query: Any
     connection: Any
+    qualify: Any
 
     @cached_property
     def row_sets(self) -> list[Any]:
@@ -51,11 +56,18 @@ class Translating(django_compiler.SQLCompiler):
         return getattr(self.query, "selects_exactly", False)
 
     def compile(self, node: Any) -> Any:
+        if type(node) is Col:
+            return super().compile(node)  # by far the most frequent node
+        if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
+            node = with_index_terms(node, self)
+        own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)
         if translations and not is_customized(node):
             for translation in translations:
                 if (found := translation(node, self)) is not None:
                     return found[0], _Parameters(found[1])
+        if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
+            return found[0], _Parameters(found[1])
         return search.plain_call(node, self) or super().compile(node)
 
 
@@ -71,15 +83,20 @@ def _selecting_exactly(*queries: Any) -> Iterator[None]:
             query.selects_exactly = False
 
 
-class SQLCompiler(Translating, GroupingByValue, plain_compiler.SQLCompiler):
+class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.SQLCompiler):
     """The compiler of SELECT.
 
     - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.
     - ``column_types`` has, for a union and its parts, the common type of each column whose parts differ.
+    - ``needs_order`` is false for a part of a union whose order cannot matter.
+    - ``is_sorted`` tells whether the SQL has an ORDER BY.
+    - ``extremes_from`` is set if each MIN and MAX is a subquery, and holds the FROM and WHERE of those subqueries.
     """
 
     numbers_rows = False
     order_of_groups = ""
+    needs_order = is_sorted = True
+    extremes_from: Sql | None = None
     column_types: dict[int, types.Type] = {}
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
@@ -92,15 +109,34 @@ class SQLCompiler(Translating, GroupingByValue, plain_compiler.SQLCompiler):
         query = self.query
         # Django puts a filter on a window around a copy of the query, and then that copy comes here.
         if query.distinct_fields and not (self.numbers_rows or query.combinator or query.where.contains_over_clause):
-            return distinct.first_of_each_group(self, with_limits=with_limits)
+            return distinct.first_of_each_group(self, partial(SQLCompiler.as_sql, self), with_limits=with_limits)
         with self.connection.wrap_database_errors:
             sql, params = super().as_sql(with_limits, with_col_aliases)
             return sql, bound(params)
 
     def pre_sql_setup(self, with_col_aliases: bool = False) -> Any:
+        self.extremes_from = None
         extra_select, order_by, group_by = super().pre_sql_setup(with_col_aliases)
-        if not self.numbers_rows:
-            return extra_select, order_by, group_by
+        if self.numbers_rows:
+            return self._number_rows(order_by, group_by)
+        if not (self.needs_order or self.qualify):
+            order_by = []
+        self.is_sorted = bool(order_by)
+        if not order_by and (source := source_of_extremes(self)):
+            self.extremes_from, self.where = source, None
+            self.setup_query(with_col_aliases)
+        return extra_select, *self.in_index_order(order_by, group_by)
+
+    def compile(self, node: Any) -> Any:
+        sql = super().compile(node)
+        if self.extremes_from and isinstance(node, Min | Max):
+            return fill("(SELECT {0} FROM {1})", sql, self.extremes_from)
+        return sql
+
+    def get_from_clause(self) -> Any:
+        return ([], []) if self.extremes_from else super().get_from_clause()
+
+    def _number_rows(self, order_by: Any, group_by: Any) -> Any:
         if group_by:
             raise NotImplementedError("annotate() + distinct(fields) is not implemented.")
         columns, self.order_of_groups = distinct.numbering_columns(self, order_by)
@@ -149,9 +185,12 @@ class SQLCompiler(Translating, GroupingByValue, plain_compiler.SQLCompiler):
 
     def _get_combinator_part_sql(self, compiler: Any) -> Any:
         compiler.column_types = self.column_types
+        compiler.needs_order = self.selects_exactly or self.query.is_sliced or compiler.query.is_sliced
         sql, params = super()._get_combinator_part_sql(compiler)  # type: ignore[misc]
         self._parts += getattr(compiler, "_parts", [compiler.select])
-        # Only in a subquery may a part have an order and a limit.
+        # Only in a subquery may a part have an order and a limit, and only outside of one may it be recursive.
+        if sql.startswith("(SELECT") and not (compiler.is_sorted or compiler.query.is_sliced):
+            return sql[1:-1], params
         return sql if sql.startswith("SELECT") else f"SELECT * FROM {sql}", params
 
     def _differing_columns(self) -> dict[int, types.Type]:

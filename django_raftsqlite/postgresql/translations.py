@@ -7,6 +7,8 @@ from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final, TypeAlias
 
+from django.db.models.expressions import Func, RawSQL, Subquery
+
 Sql: TypeAlias = tuple[str, Sequence[Any]]
 """SQL in Django's "format" style, and its parameters."""
 
@@ -62,6 +64,7 @@ _OWN_SQL: Final = frozenset(
 )
 
 
+@lru_cache(maxsize=4096)
 def stock_bases(node_class: type) -> tuple[type, ...]:
     """Return a class and its bases, up to the first class of a project or a library that writes its own SQL."""
     found = []
@@ -75,7 +78,12 @@ def stock_bases(node_class: type) -> tuple[type, ...]:
 def is_customized(node: Any) -> bool:
     """Return whether a node was given its own SQL, as in ``Sum("price", function="TOTAL")``."""
     extra = getattr(node, "extra", None)
-    return bool(extra) and hasattr(node, "source_expressions") and not _OWN_SQL.isdisjoint(extra or ())
+    return bool(extra) and isinstance(node, Func | Subquery) and not _OWN_SQL.isdisjoint(extra or ())
+
+
+def writes_own_sql(node: Any) -> bool:
+    """Return whether the SQL of a node comes from a project or a library, and not from Django."""
+    return isinstance(node, RawSQL) or stock_bases(node.__class__)[-1] is not object or is_customized(node)
 
 
 @lru_cache(maxsize=4096)

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db.models import BinaryField, Count, OrderBy, TextField, Window, lookups
-from django.db.models.expressions import Col, ColPairs, ExpressionList, Ref
+from django.db.models.expressions import ColPairs, ExpressionList, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Greatest, Least, NullIf
 from django.db.models.sql.compiler import PositionRef
@@ -227,11 +227,7 @@ class GroupingByValue:
         lists = [part for each in expressions if is_constructor(each) for part in each.source_expressions]
         parts = [each for each in expressions if not is_constructor(each)]
         parts += [column for each in lists for column in each.get_group_by_cols()]
-        rows = {each.alias for each in parts if isinstance(each, Col) and each.target.primary_key}
-        return [
-            each if isinstance(each, Col) and each.alias in rows else by_value(each)
-            for each in super().collapse_group_by(parts, having)  # type: ignore[misc]
-        ]
+        return list(map(by_value, super().collapse_group_by(parts, having)))  # type: ignore[misc]
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         query = self.query

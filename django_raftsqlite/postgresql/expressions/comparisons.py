@@ -51,7 +51,9 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
     if many and not direct and not isinstance(node.rhs, ExpressionList):
         return _in_subquery(copy, compiler, lhs)
-    values = (node.rhs if direct else node.rhs.get_source_expressions()) if many else [node.rhs]
+    values = [node.rhs]
+    if many:
+        values = node.rhs if direct else node.rhs.get_source_expressions()
     values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
     if not direct:
         target = types.common_type([lhs, *map(type_of, values)])

@@ -6,21 +6,24 @@ are used that way only on a column or on a key of a column, where the repetition
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import product
 from typing import Any
 
-from django.db.models import Case, ExpressionWrapper, Func, JSONField, Value, lookups
-from django.db.models.expressions import Col, DatabaseDefault, RawSQL, Ref
+from django.db.models import Case, ExpressionWrapper, JSONField, Subquery, Value, lookups
+from django.db.models.expressions import Col, DatabaseDefault, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Coalesce, JSONArray, JSONObject, NullIf
+from django.db.models.sql import Query
 
+from ...sqlite.text import masked
 from ..containers import computed, element_type, field_of, is_array, is_json, stored
 from ..functions import json as jsonb
-from ..translations import Sql, translates
+from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
 from .sql import argument, call, fill, ordinary
-from .types import type_of
+from .types import selected, type_of
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
@@ -57,7 +60,9 @@ def _is_canonical(node: Any) -> bool:
         return all(map(_is_canonical, node.get_source_expressions()))
     if isinstance(node, Value):
         return node.value is None or type(field_of(node)) is JSONField
-    is_djangos = type(node) not in {Func, RawSQL} and type(node).__module__.startswith("django.")
+    if isinstance(node, Subquery | Query) and not writes_own_sql(node):
+        return all(map(_is_canonical, selected(getattr(node, "query", node))))
+    is_djangos = not writes_own_sql(node) and type(node).__module__.startswith("django.")
     return is_djangos and is_json(field_of(node))
 
 
@@ -70,7 +75,12 @@ def document(node: Any, compiler: Any) -> Sql:
             node.value if isinstance(node.value, str) else compiler.connection.ops.adapt_json_value(node.value, None)
         )
         return parameter(computed(jsonb.canonical, text))
-    return fill("pg1_json({0})", compiler.compile(node))
+    sql = compiler.compile(node)
+    if re.search("-(?!>)", masked(sql[0])) and type_of(node).kind != "text":
+        # PostgreSQL's `-` removes a key, and SQLite's gives a number. The error of pg1_json quotes its argument.
+        advice = "'raw SQL with - gave a number; use json_remove() for a key'"
+        return fill(f"pg1_json(iif(typeof({{0}}) IN ('integer', 'real'), {advice}, {{0}}))", sql)
+    return fill("pg1_json({0})", sql)
 
 
 def constant(value: Any, lookup: Any, compiler: Any) -> str:

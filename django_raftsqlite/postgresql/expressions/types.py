@@ -7,9 +7,9 @@ timestamp, whatever ``ExpressionWrapper`` declares. See https://www.postgresql.o
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
@@ -23,7 +23,8 @@ from django.db.models.functions.window import LagLeadFunction
 from django.db.models.sql import Query
 
 from ..functions.decimals import checked, places_of
-from ..translations import is_customized, stock_bases
+from ..translations import is_customized, stock_bases, writes_own_sql
+from . import formulas
 
 
 class Type(NamedTuple):
@@ -97,21 +98,46 @@ def type_of(node: Any) -> Type:
 
 def _has_unknown_places(node: Any) -> bool:
     """Return whether a node is raw SQL. Its field may only be inherited, so the result must not be rounded."""
-    if not isinstance(node, models.Func):
-        return isinstance(node, RawSQL)
-    function = str(node.extra.get("function", node.function)).upper()
-    raw = type(node) is models.Func or is_customized(node) or object not in _stock_bases(type(node))
-    return raw and function not in {"SUM", "MIN", "MAX", "ABS"}
+    if not isinstance(node, RawSQL | models.Func | models.Subquery) or not writes_own_sql(node):
+        return False
+    if isinstance(node, RawSQL):
+        return True
+    # Rounding a plain sum to the places of its terms removes the errors of floats.
+    function = node.extra.get("function", getattr(node, "function", ""))
+    words = f"{node.extra.get('template', node.template)} {function} {node.extra.get('aggregate', '')}"
+    return not _KEEPS_PLACES.search(words) or bool(_ADDS_PLACES.search(words))
+
+
+_KEEPS_PLACES: Final = re.compile(r"\b(sum|min|max|abs)\b", re.IGNORECASE)
+_ADDS_PLACES: Final = re.compile(r"[*/]|\d\.\d|\bavg\b", re.IGNORECASE)
+
+
+class Formula:
+    """The key in the tables of rules for a project's own Func that :func:`formula_of` can read."""
+
+
+def formula_of(node: Any) -> Any:
+    """Return Django's expression for a project's own Func that computes a `numeric`, or else None."""
+    if not isinstance(node, models.Func) or not writes_own_sql(node):
+        return None
+    # Without this cache, the time would multiply with each level of nesting. A copy may have other arguments.
+    sources, found = vars(node).get("_raftsqlite_formula", (None, None))
+    if sources is None or list(map(id, sources)) != list(map(id, node.source_expressions)):
+        found = formulas.expression_of(node)
+        kinds = {type_of(each).kind for each in node.source_expressions} if found is not None else {"other"}
+        if not kinds <= {"integer", "numeric"} or type_of(found).kind != "numeric":
+            found = None
+        vars(node)["_raftsqlite_formula"] = list(node.source_expressions), found
+    return found
 
 
 def rule_for(rules: dict[type, Any], node: Any) -> Any:
     """Return the entry of a table for a node's class, or None. A node that writes its own SQL has no entry."""
+    if formula_of(node) is not None:
+        return rules.get(Formula)
     if is_customized(node):
         return None
-    return next((rules[base] for base in _stock_bases(type(node)) if base in rules), None)
-
-
-_stock_bases: Callable[[type], tuple[type, ...]] = lru_cache(maxsize=4096)(stock_bases)
+    return next((rules[base] for base in stock_bases(node.__class__) if base in rules), None)
 
 
 def common_type(types: Iterable[Type]) -> Type:
@@ -119,8 +145,10 @@ def common_type(types: Iterable[Type]) -> Type:
     known = [each for each in types if each != UNKNOWN]
     kinds = {each.kind for each in known}
     family = next((family for family in (NUMBERS, MOMENTS) if kinds <= set(family)), None)
-    if family is None or not known:
-        return known[0] if len(kinds) == 1 else OTHER if known else UNKNOWN
+    if not known:
+        return UNKNOWN
+    if family is None:
+        return known[0] if len(kinds) == 1 else OTHER
     kind, places = max(kinds, key=family.index), {each.places for each in known}
     if kind == "numeric":
         return Type(kind, places.pop() if len(places) == 1 else None)
@@ -196,6 +224,7 @@ WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
     models.Window: lambda node: node.source_expression,
     models.Subquery: lambda node: None if node.template != models.Subquery.template else node.query,
     Ref: lambda node: node.source,
+    Formula: formula_of,
 }
 """For each node that stands for another one, the function that returns the other one."""
 
@@ -247,7 +276,9 @@ def _combined(node: Any) -> Type | None:
         return _of_operator(node.connector, first, second)
     if "duration" in kinds:
         other = second if first == DURATION else first
-        return TIMESTAMP if other.kind == "date" else other if other.kind in {"time", *MOMENTS} else DURATION
+        if other.kind == "date":
+            return TIMESTAMP
+        return other if other.kind in {"time", *MOMENTS} else DURATION
     if kinds == {"date", "integer"}:
         return Type("date")
     return DURATION if node.connector == "-" and (kinds <= set(MOMENTS) or kinds == {"time"}) else None
@@ -283,7 +314,9 @@ def _sum(node: Any) -> Type | None:
 
 def _mean(node: Any) -> Type | None:
     found = type_of(node.source_expressions[0])
-    return NUMERIC if found.kind in {"integer", "numeric"} else found if found in {FLOAT, DURATION} else None
+    if found.kind in {"integer", "numeric"}:
+        return NUMERIC
+    return found if found in {FLOAT, DURATION} else None
 
 
 def _truncated(node: Any) -> Type | None:
@@ -291,7 +324,8 @@ def _truncated(node: Any) -> Type | None:
     if isinstance(node, functions.TruncDate) or isinstance(node.output_field, models.TimeField):
         return None
     zoned = settings.USE_TZ and isinstance(declared_field(node.lhs), models.DateTimeField)
-    return TIMESTAMP if type_of(node.lhs).kind == ("datetime" if zoned else "timestamp") else Type("datetime")
+    gives_timestamp = "datetime" if zoned else "timestamp"
+    return TIMESTAMP if type_of(node.lhs).kind == gives_timestamp else Type("datetime")
 
 
 def _always(found: Type) -> Callable[[Any], Type]:

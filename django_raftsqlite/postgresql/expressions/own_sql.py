@@ -1,0 +1,68 @@
+"""Expressions whose SQL a project or a library writes: the few that are translated, and warnings about others."""
+
+from __future__ import annotations
+
+import logging
+import re
+from functools import lru_cache
+from typing import Any
+
+from django.db import models
+from django.db.models.expressions import RawSQL
+
+from ...sqlite.text import masked
+from ..containers import field_of, is_container
+from ..translations import Sql
+from . import formulas, types
+from .sql import ordinary, refusal
+
+logger = logging.getLogger("django_raftsqlite.postgresql")
+
+
+def translation(node: Any, compiler: Any) -> Sql | None:
+    """Return the SQL of a node that writes its own, or None if the node's SQL is sent as it is."""
+    if isinstance(node, models.Func):
+        if (formula := types.formula_of(node)) is not None:
+            return ordinary(formula, compiler)
+        text, operands = masked(formulas.template_of(node) or str(node.function) + "("), node.source_expressions
+        _refuse_operators_on_containers(text, operands)
+    elif isinstance(node, RawSQL | models.Subquery):
+        text, operands = masked(node.sql if isinstance(node, RawSQL) else node.template), []
+    else:
+        return None
+    found_in_text = formulas.INEXACT.search(re.sub(r"%(\(\w+\))?s|(?i:\bcast\b)", "", text))
+    if found_in_text and any(isinstance(field_of(each), models.DecimalField) for each in (node, *operands)):
+        _warn_of_floats(type(node).__name__, found_in_text[0].rstrip("( "))
+    return None
+
+
+def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:
+    for place, symbol in re.findall(r"\b_(\d+)\s*(-(?!>)|\|\|(?=\s*_\d))", text):
+        if any(is_container(field_of(each)) for each in operands[int(place) :][:1]):
+            raise refusal(f"the operator {symbol} on JSON or arrays", "Give the expression a method as_sqlite().")
+
+
+@lru_cache(maxsize=1024)
+def _warn_of_floats(name: str, operation: str) -> None:
+    logger.warning(
+        "The SQL of a %s has %s and decimals. SQLite computes raw SQL in floats and integers, so the result can "
+        "differ from PostgreSQL's. Use Django's own expressions, such as F() and Round(), which are exact.",
+        name,
+        operation,
+    )
+
+
+@lru_cache(maxsize=4096)
+def warn_of_ignored_method(node_class: type) -> None:
+    """Log a warning, once, if a project's class has SQL for PostgreSQL, but none for SQLite."""
+
+    def has_own(name: str) -> bool:
+        return hasattr(node_class, name) and not formulas.is_djangos(getattr(node_class, name))
+
+    if has_own("as_postgresql") and not has_own("as_sqlite"):
+        logger.warning(
+            '%s.%s has as_postgresql(), which is not called, because the vendor is "sqlite". Its answers can differ '
+            "from PostgreSQL's. Add a method as_sqlite() that computes the same.",
+            node_class.__module__,
+            node_class.__qualname__,
+        )

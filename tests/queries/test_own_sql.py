@@ -1,0 +1,176 @@
+"""The compilers and expressions of libraries and projects get PostgreSQL's answers, an error or a warning."""
+
+from __future__ import annotations
+
+from decimal import Decimal as D
+
+import pytest
+from django.db import DatabaseError, connection, connections, models
+from django.db.models import Avg, F, Func, OuterRef, Subquery, Sum, Value
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Coalesce, Greatest
+from django.db.models.sql import Query
+from django.db.models.sql.compiler import SQLCompiler
+from django.db.utils import ConnectionHandler
+
+from .models import Item
+from .test_constraints import model_of
+
+Article = model_of(
+    {
+        "price": models.DecimalField(max_digits=8, decimal_places=2),
+        "n": models.IntegerField(null=True),
+        "facts": models.JSONField(),
+    },
+    ordering=["id"],
+)
+
+
+def articles():
+    rows = enumerate([("2.67", 4), ("10", 4), ("-0.29", None), ("1.15", 3)], start=1)
+    Article.objects.bulk_create(Article(key, price, n, {"width": key * 40, "old": 1}) for key, (price, n) in rows)
+    return Article.objects.all()
+
+
+class OwnCompiler(SQLCompiler):
+    def as_sql(self, *args, **kwargs):
+        sql, params = super().as_sql(*args, **kwargs)
+        return f"WITH own AS (SELECT %s AS seven) {sql}", (7, *params)
+
+
+class OwnQuery(Query):
+    def get_compiler(self, using=None, connection=None, elide_empty=True):
+        return OwnCompiler(self, connection or connections[using], using, elide_empty)
+
+
+def test_a_librarys_compiler_gets_the_translations(databases):
+    def ask():
+        articles()
+        rows = models.QuerySet(Article, OwnQuery(Article))
+        return [
+            rows.filter(facts__width__gt=50, facts__contains={"old": 1}).values_list(F("price") / F("n")),
+            rows.order_by("n", "id").distinct("n").values_list(Greatest("n", 2), RawSQL("SELECT * FROM own", ())),
+            rows.aggregate(Avg("price")),
+        ]
+
+    assert databases.same(ask, Article).error is None
+
+
+def test_the_compilers_of_other_aliases_keep_their_class(databases):
+    plain = ConnectionHandler({"default": {**databases.here.settings_dict, "OPTIONS": {}}})["default"]
+    for other in (databases.postgresql, plain, None):
+        assert type(OwnCompiler(Query(Article), other, None)) is OwnCompiler
+
+
+def test_a_union_can_be_recursive_even_if_its_model_has_an_ordering(databases):
+    chain = model_of({}, managed=False, db_table="chain", ordering=["id"])
+
+    def ask():
+        step = chain.objects.filter(id__lt=3).values_list(F("id") + 1)
+        both = articles().filter(id=1).values_list("id").union(step, all=True).order_by()
+        sql, params = both.query.sql_with_params()
+        return (
+            connection.cursor()
+            .execute(f"WITH RECURSIVE chain (id) AS ({sql}) SELECT id FROM chain", params)
+            .fetchall()
+        )
+
+    assert databases.same(ask, Article).value == [[1], [2], [3]]
+
+
+def test_a_compiled_query_keeps_its_joins_and_its_meaning(databases):
+    query = Item.objects.select_related("shelf").order_by("team", "id").distinct("team")[:3].query
+    compiler = query.get_compiler(connection=databases.here)
+    assert compiler.as_sql() == compiler.as_sql()
+    assert ("queries_shelf" in query.table_map, query.distinct_fields) == (True, ("team",))
+
+
+class Cents(Func):
+    function, template = "ROUND", "%(function)s(%(expressions)s, 2)"
+
+
+class Mean(Subquery):
+    template = "(SELECT AVG(price) FROM (%(subquery)s) AS prices)"
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        Cents(F("price") * D("1.5")),
+        Cents(Cents(F("price") / 3) * D("1.5")) + 1,
+        Cents(Sum("price") * D("1.5")),
+        Func(F("price") * D("1.5"), 2, function="round", output_field=models.DecimalField()),
+        Func("price", "n", template="(%(expressions)s)", arg_joiner=" / ", output_field=models.DecimalField()),
+        *(
+            Func("price", template=template.format("%(expressions)s"))
+            for template in (
+                *("ROUND({} * 1.50, 2)", "FLOOR({} * 100)", "CEILING(-{} * 100) / 100", "TRUNC({} * 1.5, 2)"),
+                *("ROUND(CAST({} * 1.5 AS numeric), 2)", "CAST({} * 1.5 AS DECIMAL(9, 2))", "({} %%%% 2)"),
+            )
+        ),
+    ],
+    ids=str,
+)
+def test_a_projects_arithmetic_loses_no_cent(databases, expression):
+    def ask():
+        rows = articles().annotate(v=expression).order_by("v", "id")
+        found = [list(rows.values_list("v")), list(rows.filter(v=D("4.01")).values_list("id"))]
+        Article.objects.update(price=Coalesce(rows.filter(id=OuterRef("id")).values("v"), D(0)))
+        return found, Article.objects.values_list("price")
+
+    assert databases.same(ask, Article).error is None
+
+
+def test_a_subquery_with_its_own_template_is_not_rounded_to_its_column(databases):
+    theirs, ours = databases.answers(
+        lambda: articles().values_list(Mean(Article.objects.values("price")))[0], Article
+    )
+    assert theirs.value == ours.value == [D("3.3825")]
+
+
+RAW = RawSQL("facts - %s", ["old"], models.JSONField())
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        Func("facts", Value("old"), template="(%(expressions)s)", arg_joiner=" - ", output_field=models.JSONField()),
+        Func("facts", template="COALESCE(%(expressions)s, '{}') - 'old'"),
+        RawSQL("facts - 'old'", ()),
+        Coalesce(RAW, "facts"),
+        Subquery(Article.objects.filter(id=OuterRef("id")).values(v=RAW)),
+    ],
+)
+def test_removing_a_key_never_turns_a_document_into_a_number(databases, expression):
+    theirs, ours = databases.answers(lambda: articles().update(facts=expression), Article)
+    assert theirs.value == 4
+    assert isinstance(ours.error, DatabaseError)
+    assert " - " in str(ours.error)
+
+
+def test_sqlites_own_json_functions_may_subtract(databases):
+    def ask():
+        articles().update(facts=RawSQL("json_set(json_remove(facts, '$.old'), '$.width', id - 1)", ()))
+        return Article.objects.first().facts
+
+    assert databases.answers(ask, Article)[1].value == {"width": 0}
+
+
+def test_sql_that_may_mean_something_else_here_warns_once(databases, caplog):
+    class Half(Func):
+        function = "ABS"
+
+        def as_postgresql(self, compiler, connection):
+            return self.as_sql(compiler, connection, template="(%(expressions)s / 2.0)")
+
+    class Portable(Half):
+        as_sqlite = Half.as_postgresql
+
+    class Quarter(RawSQL):
+        pass
+
+    columns = [Half("n"), Portable("n"), Cents("price"), Quarter("price / 4", (), models.DecimalField())]
+    databases.answers(lambda: [Article.objects.values_list(*columns) for _ in range(2)], Article)
+    first, second = (each.message for each in caplog.records if each.name == "django_raftsqlite.postgresql")
+    assert "Half has as_postgresql()" in first
+    assert "Quarter has / and decimals" in second
