@@ -13,10 +13,13 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party django-redis http-clients storages clean
+.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
+
+help:  ## This list.
+	@awk -F ':.*  ## ' '/^[a-z0-9-]+:.*  ## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
@@ -84,7 +87,7 @@ full-disks: $(INSTALLED)  ## Three equal disks of 200 MB fill by inserts, by an 
 django-slice: $(INSTALLED)  ## A choice of Django's own tests, three ways, on Django 5.2 and 6.1.
 	$(BIN)/python -m pytest tests/django_suite
 
-lint: $(WITH)lint $(WITH)test-quick  ## mypy reads the optional libraries, too.
+lint: $(WITH)lint $(WITH)test-quick  ## ruff, mypy and hadolint.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -205,5 +208,5 @@ third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter,
 django-redis: $(INSTALLED)  ## The tests of django-redis's everyday methods, on GroupCache.
 	$(BIN)/python -m tests.django_suite.django_redis
 
-clean:
+clean:  ## Remove the virtual environment, the caches and all that was built.
 	rm -rf $(VENV) .raftsqlite .cache .hypothesis .mypy_cache .pytest_cache .ruff_cache docs/_build dist
