@@ -29,7 +29,7 @@ def read_name(given: Given) -> Path:
 
 def _read_name(given: Given) -> Path:
     name = given.database.get("NAME")
-    advice = 'Write the path of this node\'s SQLite file, such as BASE_DIR / "data" / "db.sqlite3".'
+    advice = 'Write the path of this node\'s SQLite file, such as f"{BASE_DIR}/data/db.sqlite3".'
     if not name:
         given.problem("E002", '["NAME"]', "is empty.", advice)
     elif not isinstance(name, str | os.PathLike):

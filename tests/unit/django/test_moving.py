@@ -177,7 +177,7 @@ def test_the_settings_for_a_site_from_postgresql_are_valid_whatever_it_had(tmp_p
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": "db", "ATOMIC_REQUESTS": True}
     database |= {"USER": "shop", "PASSWORD": "secret", "PORT": 5432, "OPTIONS": {"sslmode": "require"}}
     names = {
-        "BASE_DIR": tmp_path,
+        "BASE_DIR": str(tmp_path),  # as before Django 3.1
         "DATABASES": {"default": database},
         "INSTALLED_APPS": ("theirs",),
         "MIDDLEWARE": (),
