@@ -152,6 +152,15 @@ oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED,
 queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql", compared with PostgreSQL: SEEDS=50000 START=0 ONLY=text, or SEED=17.
 	$(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY))
 
+# Under root, the server runs as another user, who must be able to read this folder.
+POSTGRESQL_18 ?= $(CURDIR)/$(VENV)/postgresql-18
+.PHONY: postgresql-18
+postgresql-18: export POSTGRESQL_BIN = $(POSTGRESQL_18)/bin
+postgresql-18: $(INSTALLED)  ## The tests of raft copy, and make queries, against PostgreSQL 18 from conda-forge. Needs micromamba.
+	test -x $(POSTGRESQL_BIN)/initdb || micromamba create -y -q -p $(POSTGRESQL_18) -c conda-forge postgresql=18
+	$(BIN)/python -m pytest tests/process/test_copy*.py
+	$(MAKE) queries
+
 oscar: $(INSTALLED)  ## django-oscar's checkout with ATOMIC_REQUESTS on three nodes: one order for each of PURCHASES=200 payments.
 	$(BIN)/python -m tests.django_suite.oscar --purchases $(or $(PURCHASES),200)
 

@@ -198,7 +198,9 @@ def find_programs() -> Path:
 
 
 def installed_programs() -> Path | None:
-    """Debian's folder, or that of the ``initdb`` on the path."""
+    """The folder that POSTGRESQL_BIN names, or Debian's, or that of the ``initdb`` on the path."""
+    if chosen := os.environ.get("POSTGRESQL_BIN"):
+        return Path(chosen)
     found = {
         int(match[1]): folder
         for folder in Path("/usr/lib/postgresql").glob("*/bin")

@@ -13,6 +13,7 @@ from .compatible import is_compatible
 from .engines import CopyFailed, Postgresql
 from .plan import POSTGRESQL_NAME_LENGTH, Plan, value_field
 from .tables import Table
+from .vectors import stale_vectors
 
 SETTING = 'OPTIONS["compatibility"] = "postgresql"'
 
@@ -27,6 +28,9 @@ _UNIQUE = """
 SELECT i.name, c.name FROM pragma_index_list(?) i, pragma_index_info(i.name) c WHERE "unique" AND NOT partial
 """
 _TRIGGERS = "SELECT tgname FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(%s)) AND NOT tgisinternal"
+_CHECKS_AND_EXCLUSIONS = """
+SELECT conname FROM pg_constraint WHERE conrelid = to_regclass(quote_ident(%s)) AND contype IN ('c', 'x')
+"""
 _COLLATED = """
 SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_collation c ON c.oid = attcollation
 WHERE attrelid = to_regclass(quote_ident(%s)) AND (typname = 'citext' OR collname !~* '^(default|c|posix|c.utf-?8)$')
@@ -42,7 +46,7 @@ def differences(plan: Plan) -> list[str]:
     """Return a note for each kind of thing that will not carry over from PostgreSQL. Raises CopyFailed."""
     source, target = plan.source, plan.target.alias
     if not isinstance(source, Postgresql):
-        return []
+        return list(stale_vectors(plan))
     compatible = is_compatible(connections[target])
     _refuse_fields(plan, compatible=compatible)
     notes = [
@@ -66,7 +70,7 @@ def differences(plan: Plan) -> list[str]:
             *(f"{what}: {', '.join(names)}." for what, names in found.items()),
         ]
         notes.append("\n  ".join(lines))
-    return notes
+    return [*notes, *stale_vectors(plan)]
 
 
 def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
@@ -110,10 +114,9 @@ def _constraints(table: Table) -> dict[str, Any]:
     connection = connections[table.engine.alias]
     with connection.cursor() as cursor:
         found = connection.introspection.get_constraints(cursor, table.name)
+    rules = {name for (name,) in table.engine.run(_CHECKS_AND_EXCLUSIONS, table.name)}
     return {
-        name: each
-        for name, each in found.items()
-        if not each["primary_key"] and (each["unique"] or not (each["index"] or each["foreign_key"]))
+        name: each for name, each in found.items() if name in rules or (each["unique"] and not each["primary_key"])
     }
 
 

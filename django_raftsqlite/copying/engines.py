@@ -18,6 +18,7 @@ from django.db import IntegrityError
 
 from ..backups.stored import insert_sql, select_sql
 from ..common.clock import monotonic
+from ..sqlite.service_tables import INVERTED
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted
 from .codecs import Codec, Convert
@@ -86,7 +87,7 @@ class Sqlite:
         self.tables: dict[str, dict[str, str]] = {}
         self.generated: set[tuple[str, str]] = set()
         for name, _, _ in listed:
-            if name not in self.derived and not name.startswith((PREFIX, "sqlite_")):
+            if name not in self.derived and not name.startswith((PREFIX, INVERTED, "sqlite_")):
                 with suppress(apsw.SQLError, getattr(connection, "OperationalError", apsw.SQLError)):  # a broken view
                     columns = self.run("SELECT name, lower(type), hidden FROM pragma_table_xinfo(?)", name)
                     self.tables[name] = {column: kind for column, kind, _ in columns}
@@ -146,8 +147,9 @@ class Sqlite:
         for table in tables:
             self.run(f"DELETE FROM {quoted(table)}")
         yield
-        for _, sql in triggers:
-            self.run(sql)
+        for name, sql in triggers:
+            if not name.startswith(INVERTED):  # an inverted index without its triggers is built again
+                self.run(sql)
         for table, rowid, parent, _ in self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"):
             raise IntegrityError(f"row {rowid} of {table} refers to a row that {parent} lacks")
 

@@ -70,3 +70,13 @@ def test_fields_that_cannot_work_are_refused(site):
     }.items():
         status, said = site(f"with mock.patch.object({patch}): ended = raft({IN.split()})", "ended")
         assert status == 1 and "nothing was changed" in said and message in said
+
+
+def test_stored_vectors_are_named_if_the_server_searches_differently(site):
+    is_newer = site("connections['pg'].pg_version") >= 180000
+    assert ("another version of the stemmer" in site.raft(IN)) == is_newer
+    site("sql('pg', 'ALTER ROLE CURRENT_USER SET default_text_search_config = simple')")
+    for direction in (IN, OUT):
+        (note,) = (line for line in site.raft(direction).splitlines() if "search configuration simple" in line)
+        assert note.endswith(": tagged.Post.stored.")
+    site("sql('pg', 'ALTER ROLE CURRENT_USER RESET default_text_search_config')")
