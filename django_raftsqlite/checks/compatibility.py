@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from typing import Any
 
 from django.apps import apps
@@ -45,3 +46,9 @@ def of_database(connection: Any) -> Iterator[checks.CheckMessage]:
             f"manage.py raft compatibility --database {connection.alias}",
             id="raftsqlite.W050",
         )
+
+
+def mismatches(alias: str) -> list[str]:
+    """Return the warning of :func:`of_database`, if there is one, as text for a command."""
+    with closing(connections.create_connection(alias)) as connection:
+        return [f"{each.msg} {each.hint}" for each in of_database(connection)]

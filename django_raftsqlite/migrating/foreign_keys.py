@@ -8,7 +8,8 @@ from itertools import dropwhile, islice
 
 from ..dbapi import Connection
 from ..dbapi.errors import borrowed
-from ..sqlite.text import DML, Token, tokens, traits
+from ..sqlite.service_tables import INVERTED
+from ..sqlite.text import DML, Token, folded, tokens, traits
 
 _REFERENCES = """
 SELECT child.name, lower(key."table"),
@@ -18,6 +19,7 @@ WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%'
 """
 """For each foreign key: its table, the table that it refers to, and whether it needs a unique index there."""
 
+_WITH_TRIGGERS = f"SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger' AND name NOT GLOB '{INVERTED}*'"
 _BEFORE_TARGET = frozenset({"OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE", "INTO", "FROM"})
 _HEAD = 12
 """The number of tokens within which a statement names its table and its action."""
@@ -37,7 +39,7 @@ class WrittenTables:
         # Read now, because a rebuild drops triggers that may have fired; in a transaction on the side, to take no
         # lease yet. Otherwise not, because each connection that is used parses the whole schema after each change.
         with borrowed(driver.node.readers) if driver.in_transaction else nullcontext(driver) as reader:
-            found = reader.execute("SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger'").fetchall()
+            found = reader.execute(_WITH_TRIGGERS).fetchall()
         self._with_triggers = {name for (name,) in found}
         self._created_trigger = False
         self._dropped_index = False
@@ -64,7 +66,7 @@ class WrittenTables:
             {
                 child
                 for child, parent, needs_index in self.driver.execute(_REFERENCES).fetchall()
-                if _folded(child) in self.names or parent in self.names or (needs_index and self._dropped_index)
+                if folded(child) in self.names or parent in self.names or (needs_index and self._dropped_index)
             }
         )
 
@@ -103,9 +105,4 @@ def _table(words: list[Token]) -> str:
     """Return the name of the table with which the tokens begin, without its schema."""
     if len(words) > 2 and words[1].text == ".":
         words = words[2:]
-    return _folded(words[0].name) if words else ""
-
-
-def _folded(name: str) -> str:
-    """Return a name in lower case as SQLite does, which leaves letters outside of ASCII alone."""
-    return name.encode().lower().decode()
+    return folded(words[0].name) if words else ""

@@ -98,13 +98,6 @@ def stored(prepared: Any, field: Any) -> Any:
     return prepared if type(field) is JSONField else computed(jsonb.canonical, prepared)  # a subclass may dump itself
 
 
-def canonical_sql(field: Any, column: str) -> str | None:
-    """Return the SQL that rewrites any earlier form of a column's values, or None if the field is no container."""
-    if is_array(field):
-        return f"pg1_array({column}, '{element_type(field, cuts=False)}')"
-    return f"pg1_json({column})" if is_json(field) else None
-
-
 def _collected(node: Any) -> Any:
     """Return the expression whose values ArrayAgg or ArraySubquery collects, or None for any other array."""
     if getattr(node, "function", None) == "ARRAY_AGG":

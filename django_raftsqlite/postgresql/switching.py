@@ -7,7 +7,7 @@ stored schema, so each function here does only what is still needed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from django.apps import apps
@@ -17,22 +17,10 @@ from django.db.migrations.state import ProjectState
 
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
-from .columns import converted_sql
 from .constraints import DEFERRABLE_HINT, deferrable_faults
-from .containers import canonical_sql, is_array
-from .expressions.types import type_of_field
-from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions
-
-ROWS_PER_WRITE = 500
-NAMED_ROWS = 10
-"""The most rows that are named for one column or constraint."""
-
-_READ_AS: dict[str, Any] = {
-    "numeric": models.DecimalField(),
-    **dict.fromkeys(("integer", "duration"), models.FloatField()),
-    **dict.fromkeys(("text", "date", "datetime", "time"), models.TextField()),
-}
-"""For each kind of column, a wider type that includes all that an alias without the setting may have stored."""
+from .containers import is_array
+from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions, stored_compatibility
+from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 
 
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
@@ -40,18 +28,21 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     stored = stored_models(connection)
     if faults := [fault for model in stored for fault in unsupported(connection, model)]:
         return faults
-    faults, _ = _rewrite_values(connection, stored, inform)
-    tables = [Table(connection, model) for model in stored]
-    if faults := [*faults, *(fault for table in tables for fault in table.faults())]:
-        return faults
-    for table in tables:
-        if changes := list(table.changes()):
-            inform("\n".join(changes))
-            with connection.schema_editor() as editor:
-                table.change(editor)
-    faults, rewritten = _rewrite_values(connection, stored, inform)
+    former = stored_compatibility(connection) or connection.compatibility
+    fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
+    with _naming_new_results(connection, fields, former, inform):
+        faults, _ = _rewrite_values(connection, fields, former, inform)
+        tables = [Table(connection, model) for model in stored]
+        if faults := [*faults, *(fault for table in tables for fault in table.faults())]:
+            return faults
+        for table in tables:
+            if changes := list(table.changes()):
+                inform("\n".join(changes))
+                with connection.schema_editor() as editor:
+                    table.change(editor)
+    faults, rewritten = _rewrite_values(connection, fields, former, lambda _: None)
     if rewritten:
-        faults.append("New values have the former form. Does a process still run without the setting?")
+        faults.append("New values have the former form. Does a process still run with the former setting?")
     faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
     is_on = connection.compatibility == "postgresql"
     if not is_on:
@@ -64,13 +55,33 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     return faults
 
 
-def _rewrite_values(connection: Any, stored: list[Any], inform: Callable[[str], None]) -> tuple[list[str], int]:
+@contextmanager
+def _naming_new_results(
+    connection: Any, fields: list[Any], former: str, inform: Callable[[str], None]
+) -> Iterator[None]:
+    """Name the rows whose generated values the block changes, since such a value cannot be kept."""
+    columns = [Values(connection, field, former) for field in fields if field.generated]
+    before = {values: values.digests(former) for values in columns}
+    try:
+        yield
+    finally:
+        for values, old in before.items():
+            new = values.digests(connection.compatibility)
+            if keys := [key for key in new if key in old and old[key] != new[key]]:
+                inform(about_rows(values.field, keys, "the generated value has changed"))
+
+
+def _rewrite_values(
+    connection: Any, fields: list[Any], former: str, inform: Callable[[str], None]
+) -> tuple[list[str], int]:
     """Return the faults, and the number of values that changed."""
-    columns = [values for model in stored for values in Values.of(connection, model)]
+    columns = [Values(connection, field, former) for field in fields if not field.generated]
     for values in columns:
         values.rewrite()
         if values.rewritten:
             inform(f"{values.field}: rewrote {values.rewritten} of its values")
+        for what, keys in values.notes.items():
+            inform(about_rows(values.field, keys, what))
     return [fault for values in columns for fault in values.faults], sum(values.rewritten for values in columns)
 
 
@@ -100,58 +111,6 @@ def unsupported(connection: Any, model: Any) -> Iterator[str]:
     for field in model._meta.local_concrete_fields:
         if is_array(field) or field.db_type(connection) == "tsvector":
             yield f'{field} works only with "compatibility": "postgresql". Remove the field before you switch.'
-
-
-def _key(model: Any) -> str:
-    """Return the SQL that names a row in a message."""
-    return " || ', ' || ".join(f"quote({quoted(field.column)})" for field in model._meta.pk_fields)
-
-
-class Values:
-    """The values of one column, which must have the form that the translated lookups expect."""
-
-    def __init__(self, connection: Any, field: Any, form: str) -> None:
-        self._connection, self.field, self._form = connection, field, form
-        self._table, self._column = quoted(field.model._meta.db_table), quoted(field.column)
-        self.rewritten = 0
-        self.faults: list[str] = []
-
-    @classmethod
-    def of(cls, connection: Any, model: Any) -> Iterator[Values]:
-        """Yield the columns of a model that can hold a value in another form."""
-        for field in model._meta.local_concrete_fields if connection.compatibility == "postgresql" else ():
-            column, kind = quoted(field.column), type_of_field(field).kind
-            form = canonical_sql(field, column) or column
-            if kind in _READ_AS:
-                target = models.BigIntegerField() if kind == "duration" else field
-                form = converted_sql(connection, field, _READ_AS[kind], target)
-            if not field.generated and form != column:
-                yield cls(connection, field, form)
-
-    def rewrite(self) -> None:
-        """Rewrite the values in short writes, and note the rows that cannot be rewritten."""
-        query = f"SELECT rowid FROM {self._table} WHERE rowid > ? ORDER BY rowid LIMIT {ROWS_PER_WRITE}"
-        last: float = float("-inf")
-        while rows := [row for (row,) in look_up(self._connection, query, last)]:
-            self._rewrite(rows)
-            last = rows[-1]
-
-    def _rewrite(self, rows: list[int]) -> None:
-        if len(self.faults) >= NAMED_ROWS:
-            return
-        stale = f"rowid BETWEEN {rows[0]} AND {rows[-1]} AND {self._column} IS NOT {self._form}"
-        try:
-            if look_up(self._connection, f"SELECT 1 FROM {self._table} WHERE {stale} LIMIT 1"):
-                with self._connection.cursor() as cursor:
-                    cursor.execute(f"UPDATE {self._table} SET {self._column} = {self._form} WHERE {stale}")
-                    self.rewritten += cursor.rowcount
-        except (DataError, IntegrityError) as error:
-            if len(rows) > 1:
-                self._rewrite(rows[: len(rows) // 2])
-                self._rewrite(rows[len(rows) // 2 :])
-                return
-            query = f"SELECT {_key(self.field.model)} FROM {self._table} WHERE rowid = {rows[0]}"
-            self.faults += (f"{self.field}, row {key}: {error}" for (key,) in look_up(self._connection, query))
 
 
 def _normalized(sql: object) -> str:
@@ -199,12 +158,12 @@ class Table:
         yield from (f"{table}: rewrite the column {column}" for column in self._columns)
         yield from (f"{table}: rewrite the constraint {name}" for name in self._checks)
         for name, statement in self._indexes.items():
-            verb = "drop" if statement is None else "rebuild" if name in self._others else "add"
-            yield f"{table}: {verb} the index {name}"
+            verb = "rebuild" if name in self._others else "add"
+            yield f"{table}: {'drop' if statement is None else verb} the index {name}"
 
     def faults(self) -> Iterator[str]:
         """Name the rows that break a constraint which the table does not have yet."""
-        key, label = _key(self.model), self.model._meta.label
+        key, label = key_sql(self.model), self.model._meta.label
         queries = {
             name: f"SELECT {key} FROM {self._name} WHERE NOT ({condition})"
             for name, condition in self._checks.items()
@@ -240,11 +199,8 @@ class Table:
                 f"{meta.db_table} must be rebuilt, but the table and its model differ in these columns: "
                 f"{', '.join(sorted(others))}. Make the two agree by a migration."
             )
+        editor.keeps_undeclared = True
         editor._remake_table(self.model)
-        present = {name for (name,) in editor.look_up("SELECT name FROM sqlite_schema")}
-        for name, sql in self._others.items():
-            if name not in present and name not in self._indexes:
-                editor.execute(sql, None)
 
 
 def _computed_clause(editor: Any, field: Any) -> str | None:

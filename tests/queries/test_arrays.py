@@ -19,7 +19,7 @@ from django.db.migrations.state import ProjectState
 from django.db.models import Count, F, OuterRef, Q, Value
 from django.db.models.functions import Cast, Coalesce, Greatest, Upper
 
-from django_raftsqlite.postgresql.containers import canonical_sql
+from django_raftsqlite.postgresql.containers import element_type
 
 from .databases import Databases, as_default
 from .models import Model
@@ -157,7 +157,7 @@ def test_an_array_that_was_copied_as_text_is_read_and_rewritten(databases: Datab
 
     def read() -> Any:
         copied = models.expressions.RawSQL("%s", [text], field)
-        rewritten = models.expressions.RawSQL(canonical_sql(field, "%s"), [text], field)
+        rewritten = models.expressions.RawSQL("pg1_array(%s, %s)", [text, element_type(field, cuts=False)], field)
         return posts([]).annotate(a=copied, b=rewritten).filter(b=Value(value, field)).values_list("a", "b").get()
 
     assert databases.answers(read, Post)[1].value == [value, value]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import io
-import sqlite3
+import json
+import random
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,13 +17,20 @@ from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.db import IntegrityError, connection, connections
 from django.db.models import Deferrable, F, UniqueConstraint
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 from django.db.utils import ConnectionHandler
 from django.test.utils import override_settings
 
 from django_raftsqlite.node.registry import close_nodes
+from django_raftsqlite.postgresql import stored_values
 from django_raftsqlite.validation import check_settings
 from tests.support.projects import block, command
+from tests.support.seeds import SOAK, choose_seed
+
+from .databases import as_default
+
+once = pytest.mark.parametrize("site", ["without migrations"], indirect=True)
 
 
 class Site:
@@ -31,6 +39,7 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.members, self.visits = (apps.get_model("club", name).objects for name in ("Member", "Visit"))
+        self.receipts = apps.get_model("club", "Receipt").objects
 
     def restart(self, *, on: bool) -> None:
         databases = {"default": {"ENGINE": "django_raftsqlite", "NAME": self.folder / "db.sqlite3", "OPTIONS": {}}}
@@ -42,7 +51,7 @@ class Site:
 
     def manage(self, *words: Any) -> str:
         output = io.StringIO()
-        call_command(*words, stdout=output)
+        call_command(*words, stdout=output, stderr=output)
         return output.getvalue()
 
     def step(self) -> str:
@@ -125,7 +134,8 @@ def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Site) 
     fill_without_the_setting(site)
     site.restart(on=True)
     mend(site)
-    assert site.step().splitlines()[-1].startswith("done")
+    said = site.step().splitlines()
+    assert said[-1].startswith("done") and "club.Member.quarter, row 2: the generated value has changed" in said
     assert site.step().startswith("done")
     assert "raftsqlite.W050" not in site.messages()
     assert [site.members.filter(**row).count() for row in site.members.values()] == [1] * 4
@@ -139,7 +149,7 @@ def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Site) 
         site.visits.create(member_id=1)
 
 
-def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site) -> None:
+def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     fill_without_the_setting(site)
     site.restart(on=True)
     mend(site)
@@ -148,13 +158,16 @@ def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site) -> N
     assert all(part in named for part in ("the index one_name", "the index loud", "the column club_member.quarter"))
     site.restart(on=False)
     assert "raftsqlite.W050" in site.messages()
-    assert "club_visit: drop the index one_visit" in site.step()
+    assert "club_visit: drop the index one_visit" in site.manage(*command("moving.md", "compatibility"))
     assert "raftsqlite.W050" not in site.messages()
-    assert "Plain SQLite" not in site.manage("raft", "backup", site.folder / "off.sqlite3")
-    with closing(sqlite3.connect(site.folder / "off.sqlite3")) as plain:
-        plain.execute("INSERT INTO club_member (name, balance, data) VALUES ('new', 1, '{}')")
-        plain.execute("INSERT INTO club_visit (member_id, note) VALUES (1, 'new')")
-        assert {"by_hand", "kept"} <= {name for (name,) in plain.execute("SELECT name FROM sqlite_master")}
+    monkeypatch.chdir(site.folder)
+    assert "Plain SQLite" not in site.manage(*command("moving.md", "plain.sqlite3"))
+    databases: dict[str, Any] = {}
+    exec(block("moving.md", "plain.sqlite3"), {"DATABASES": databases, "BASE_DIR": str(site.folder)})
+    with closing(ConnectionHandler(databases)["default"]) as plain, as_default(plain):
+        site.visits.create(member=site.members.create(name="new"), note="new")
+        assert site.members.get(data={"a": "é", "b": 1.0}).id == 1
+        assert {"by_hand", "kept"} <= {name for (name,) in plain.cursor().execute("SELECT name FROM sqlite_master")}
 
 
 def test_a_new_database_needs_no_step(site: Site) -> None:
@@ -178,3 +191,111 @@ def test_a_column_that_the_model_lacks_is_not_lost_in_a_rebuild(site: Site) -> N
     site.restart(on=True)
     with pytest.raises(CommandError, match="differ in these columns: extra"):
         site.step()
+
+
+def document(rng: random.Random, depth: int = 0) -> Any:
+    scalars = [1, 1.0, 1e23, -1.5e300, 1e-7, 0.1 + 0.2, 10**30, True, "é😀", 'a", "b": 1e+23', "\\", "\x7f\n", [None]]
+    shape = rng.randrange(3) if depth < 2 else 0
+    if shape == 0:
+        return rng.choice(scalars)
+    found = {key: document(rng, depth + 1) for key in rng.sample(["size", "b", "a", "é", ""], rng.randrange(3))}
+    return found if shape == 1 else list(found.values())
+
+
+def awkward_row(rng: random.Random) -> dict[str, Any]:
+    """Return stored values as saves, F() expressions, defaults and raw SQL leave them without the setting."""
+    clock = "23:59:59" + rng.choice(["", ".000", ".120", ".000001", ".9999996"])
+    return {
+        "amount": rng.randrange(-999, 999) * rng.choice([0.005, 0.095, 1 / 3, 0.01, 1, 1e-9, 1e9 + 0.005]),
+        "pieces": rng.choice([None, 3.0, -(2**31)]),
+        "code": rng.choice(["", "äöüß", "a   ", "007"]),
+        "data": json.dumps(document(rng)),
+        "at": f"2024-12-31{rng.choice(' T')}{clock}{rng.choice(['', 'Z', '+05:45'])}",
+        "day": rng.choice(["2024-02-29", "2024-2-9"]),
+        "hour": rng.choice([clock, "9:30"]),
+        "span": rng.randrange(-99, 99) / 2,
+        "token": rng.choice(["ab" * 16, "ABABABAB-0000-0000-0000-000000000001"]),
+        "address": rng.choice(["::1", "10.0.0.1"]),
+    }
+
+
+def insert(site: Site, rows: list[dict[str, Any]]) -> None:
+    raw = ({name: RawSQL("%s", [value]) for name, value in row.items()} for row in rows)
+    site.receipts.bulk_create(site.receipts.model(**row) for row in raw)
+
+
+@once
+def test_awkward_rows_read_the_same_and_are_found_after_each_switch(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stored_values, "ROWS_PER_WRITE", 40)
+    monkeypatch.setattr(stored_values, "NAMED_ROWS", 10_000)
+    rng = random.Random(choose_seed())
+    site.manage("migrate", "--run-syncdb")
+    insert(site, [awkward_row(rng) for _ in range(2000 if SOAK else 100)])
+    site.execute("CREATE TRIGGER touch AFTER UPDATE ON club_receipt BEGIN UPDATE club_receipt SET body = 'x'; END")
+    before = list(site.receipts.values())
+    for on in (True, False, True):
+        site.restart(on=on)
+        said = site.step()
+        after = list(site.receipts.values())
+        assert after == before
+        assert [row for row in after if not site.receipts.filter(**row).exists()] == []
+        missed = {str(row["id"]) for row in before if not site.receipts.filter(**row).exists()}
+        named = said.partition("Receipt.data, row ")[2].partition(":")[0].split("; ")
+        assert missed <= set(() if on else named)
+    site.receipts.first().save()
+    assert site.receipts.last().body == "x"
+
+
+@once
+def test_a_value_that_would_change_or_could_not_be_saved_is_named_and_left_alone(site: Site) -> None:
+    rows = [
+        *({"amount": each} for each in (1e21, "NaN")),
+        *({"pieces": each} for each in (4.5, 2**31)),
+        *({"code": each} for each in ("abcd ", "a\0")),
+        {"body": "one\0two"},
+        *({"data": json.dumps(each)} for each in ("\0", "\ud800")),
+        {"day": "2024-05-01 12:00:00"},
+        {"address": "unknown"},
+    ]
+    site.manage("migrate", "--run-syncdb")
+    insert(site, rows)
+    before = connection.cursor().execute("SELECT * FROM club_receipt").fetchall()
+    site.restart(on=True)
+    with pytest.raises(CommandError) as refused:
+        site.step()
+    named = [line.partition(":")[0] for line in str(refused.value).splitlines()[1:-1]]
+    assert named == [f"club.Receipt.{name}, row {key}" for key, (name,) in enumerate(rows, 1)]
+    site.restart(on=False)
+    site.step()
+    assert connection.cursor().execute("SELECT * FROM club_receipt").fetchall() == before
+
+
+@once
+def test_amounts_stay_as_a_site_with_the_setting_read_them_or_are_named(site: Site) -> None:
+    site.restart(on=True)
+    site.manage("migrate", "--run-syncdb")
+    site.execute("INSERT INTO club_receipt (amount) VALUES (0.665), (1234567890123456789)")
+    before = list(site.receipts.values())
+    site.restart(on=False)
+    assert "club.Receipt.amount, row 2: only a site with the setting" in site.step()
+    assert site.receipts.values().first() == before[0]
+    site.restart(on=True)
+    site.step()
+    assert list(site.receipts.values()) == before
+
+
+@once
+@pytest.mark.parametrize(("verb", "on"), [("restore", True), ("load", False)])
+def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(site: Site, verb: str, on: bool) -> None:
+    advice, backup = "run: manage.py raft compatibility", site.folder / "before.sqlite3"
+    site.restart(on=not on)
+    site.manage("migrate", "--run-syncdb")
+    site.manage("raft", "backup", backup)
+    site.restart(on=on)
+    site.step()
+    assert advice in site.manage("raft", verb, backup, "--yes")
+    assert advice in site.manage("raft", "status")
+    site.step()
+    assert advice not in site.manage("raft", "status")

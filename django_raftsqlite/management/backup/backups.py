@@ -25,6 +25,7 @@ from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...backups.taking import BackupFailed
 from ...backups.times import parse_moment
 from ...cache.restores import caches_to_empty, empty_caches
+from ...checks.compatibility import mismatches
 from ...exceptions import Error
 from ...storage.history import group_storages
 from ..arguments import add_timeout
@@ -159,6 +160,8 @@ def replace_contents(replacements: Sequence[Replacement]) -> None:
         each.begin()
         each.ready.restore(cluster.options["timeout"])
         cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
+        for warning in mismatches(cluster.alias):
+            cluster.command.stderr.write(warning)
         try:
             for name in empty_caches(cluster.alias, caches[cluster.alias]):
                 cluster.inform(f'The cache "{name}" was emptied, except for sessions and locks.')

@@ -1,4 +1,4 @@
-"""Finds what ``raft status`` must say about the children of ``raft serve``, and about tasks that no worker runs."""
+"""Finds what ``raft status`` must say about the children of ``raft serve``, unrun tasks and an unfinished switch."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from django.db import Error, router
 from django.db.models import Count, Q
 from django.utils import timezone
 
+from ...checks.compatibility import mismatches
 from ...jobs.worker import PREFIX
 from ...node.status_types import NodeStatus
 from ...status import aliases, has_leader
@@ -29,6 +30,8 @@ def unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
             yield Finding(f"On this machine, {PAUSED}.")
         for name, how in state.get("failing", {}).items():
             yield Finding(f'On this machine, the child "{name}" of raft serve keeps dying. It {how}', grave=True)
+    if status.get("ready"):
+        yield from map(Finding, mismatches(alias))
     if apps.is_installed("django_tasks_db") and has_leader(status) and status.get("ready"):
         try:
             waiting = _waiting_tasks(alias, status)

@@ -23,6 +23,7 @@ from ...backups.rows import PAST, Past, Row, opened
 from ...backups.taking import scratch_folder
 from ...gateway import gateway
 from ...gateway.connections import serializable
+from ...postgresql.marker import MARKER
 from ...sqlite.replay.restoring import last_load
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
@@ -69,6 +70,7 @@ def run(context: Context) -> None:
         with scratch_folder(cluster.config) as folder:
             state = export(cluster.config, fetch, folder / "past.sqlite3", progress_for(cluster))
             with opened(folder / "past.sqlite3", cluster.alias) as past:
+                switched = _is_marked(PAST) != _is_marked(cluster.alias)
                 obstacles, added = migrations_between(PAST, cluster.alias)
                 _refuse(cluster, "these migrations lie in between, and may have changed the rows", obstacles)
                 lost = LostRows(past, _named(past, model, keys, time, cluster.alias))
@@ -82,8 +84,17 @@ def run(context: Context) -> None:
             cluster.inform("Nothing was changed, because of --dry-run.")
         else:
             _write(cluster, lost, time, added)
+            if switched:
+                cluster.command.stderr.write(
+                    'These rows were stored with another OPTIONS["compatibility"], so lookups may miss them, and an '
+                    f"amount may be rounded differently. Run: manage.py raft compatibility --database {cluster.alias}"
+                )
     except (DatabaseError, OverflowError) as error:
         raise CommandError(f"the rows were not brought back: {error}") from error
+
+
+def _is_marked(alias: str) -> bool:
+    return MARKER in connections[alias].introspection.table_names(include_views=True)
 
 
 def _named(past: Past, model: Any, keys: Sequence[Any], time: datetime, using: str) -> list[Row]:

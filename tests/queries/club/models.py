@@ -33,3 +33,17 @@ class Visit(models.Model):
     class Meta:
         constraints = [UniqueConstraint(fields=["member", "note"], nulls_distinct=False, name="one_visit")]
         indexes = [Index(Upper("note"), name="loud")]
+
+
+class Receipt(models.Model):
+    amount = models.DecimalField(max_digits=22, decimal_places=2, null=True)
+    pieces = models.IntegerField(null=True)
+    code = models.CharField(max_length=4, null=True)
+    body = models.TextField(null=True)
+    data = models.JSONField(null=True)
+    at = models.DateTimeField(null=True)
+    day = models.DateField(null=True)
+    hour = models.TimeField(null=True)
+    span = models.DurationField(null=True)
+    token = models.UUIDField(null=True)
+    address = models.GenericIPAddressField(null=True)

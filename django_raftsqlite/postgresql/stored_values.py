@@ -1,0 +1,213 @@
+"""Gives stored values the form that the lookups of an alias expect, after its setting ``compatibility`` has changed.
+
+Each value is read as the site read it before, and stored as the site would save it now. A row is named if that is
+impossible, or if the site will notice a difference.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime, timedelta
+from decimal import Context, Decimal
+from typing import Any
+from uuid import UUID
+
+from django.db import DataError, IntegrityError
+from django.utils.dateparse import parse_date, parse_datetime, parse_time
+
+from ..gateway.connections import serializable
+from ..migrating.undeclared import parts_of, without_triggers
+from ..sqlite.text import folded, names, quoted
+from .assignment import assigned, bound
+from .containers import computed, element_type, is_array
+from .expressions.types import column_field, type_of_field
+from .functions import arrays, decimals
+from .functions import json as jsonb
+
+ROWS_PER_WRITE = 500
+NAMED_ROWS = 10
+"""The most rows that are named for one column or constraint."""
+
+_PARSERS: dict[str, Any] = {
+    "date": parse_date,
+    "datetime": parse_datetime,
+    "time": parse_time,
+    "duration": lambda number: timedelta(microseconds=number),
+    "uuid": UUID,
+    "json": json.loads,
+}
+_UNFIT = (DataError, ValueError, TypeError, ArithmeticError, RecursionError)
+_STRING_OR_EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|(?<![\d.])([\d.]+e\+\d{2,3})\b')
+_VIRTUAL_TABLES = "SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'"
+
+
+def key_sql(model: Any) -> str:
+    """Return the SQL that names a row in a message."""
+    return " || ', ' || ".join(f"quote({quoted(field.column)})" for field in model._meta.pk_fields)
+
+
+def about_rows(field: Any, keys: list[str], what: str) -> str:
+    """Return a line that names the first of a field's rows, and counts the others."""
+    others = f" and {len(keys) - NAMED_ROWS:,} more" if len(keys) > NAMED_ROWS else ""
+    return f"{field}, row {'; '.join(keys[:NAMED_ROWS])}{others}: {what}"
+
+
+class Values:
+    """The values of one column, in a database that was made for the setting ``former``.
+
+    ``faults`` names the rows that cannot be rewritten, and ``notes`` has the keys of the rows for each difference.
+    """
+
+    def __init__(self, connection: Any, field: Any, former: str) -> None:
+        self._connection, self._editor, self._former = connection, connection.schema_editor(), former
+        self.field, self._target = field, column_field(field)
+        self._kind = "array" if is_array(field) else type_of_field(field).kind
+        self._table, self._column = quoted(field.model._meta.db_table), quoted(field.column)
+        self._is_on = connection.compatibility == "postgresql"
+        self.rewritten = 0
+        self.faults: list[str] = []
+        self.notes: dict[str, list[str]] = {}
+
+    def rewrite(self) -> None:
+        """Rewrite the values in short writes."""
+        if not self._may_differ():
+            return
+        column, condition = self._column, f"{self._column} NOT NULL"
+        if self._kind in {"text", "other"}:  # SQLite finds the few that matter
+            condition = f"instr({column}, char(0)) OR length({column}) > {self._target.max_length or 'NULL'}"
+        for rows in self._batches(condition):
+            changes = []
+            for rowid, key, old in rows:
+                try:
+                    if (new := self._stored_form(key, old)) != old:
+                        changes.append((rowid, key, old, new))
+                except _UNFIT as error:
+                    self._fault(key, error)
+            if changes:
+                self._write(changes)
+
+    def digests(self, compatibility: str) -> dict[str, int]:
+        """Return a hash of each row's value, as a site with this setting reads it."""
+        found = {}
+        for _, key, stored in (row for rows in self._batches("true") for row in rows):
+            value = stored
+            with suppress(*_UNFIT):
+                value = self._read(stored, compatibility)
+            found[key] = hash(repr(value))
+        return found
+
+    def _may_differ(self) -> bool:
+        if self._is_on:
+            return self._kind not in {"float", "boolean", "binary"}
+        # A switch that did not finish has left JSON in the other form, too.
+        return self._kind == "json" or (self._kind == "numeric" and self._former == "postgresql")
+
+    def _batches(self, condition: str) -> Iterator[list[Any]]:
+        # The plus sign keeps the driver from converting the value.
+        query = (
+            f"SELECT _rowid_, {key_sql(self.field.model)}, +{self._column} FROM {self._table} "
+            f"WHERE _rowid_ > ? AND ({condition}) ORDER BY _rowid_ LIMIT {ROWS_PER_WRITE}"
+        )
+        last = float("-inf")
+        while rows := self._editor.look_up(query, last):
+            yield rows
+            last = rows[-1][0]
+
+    def _read(self, stored: Any, compatibility: str) -> Any:
+        if self._kind != "numeric":
+            return _PARSERS[self._kind](stored) if self._kind in _PARSERS else stored
+        places = self._target.decimal_places
+        if compatibility == "postgresql" or places is None or isinstance(stored, str):
+            return computed(decimals.from_sqlite, stored, places)
+        number = Context(decimals.STORED_DIGITS).create_decimal_from_float(stored)
+        return decimals.rounded(number, places, self._target.context.rounding)  # as Django's SQLite backend does
+
+    def _stored_form(self, key: str, old: Any) -> Any:
+        """Return what to store. Raise one of ``_UNFIT`` if the value would change, or could not be saved."""
+        if self._kind == "array":
+            return computed(arrays.canonical, old, element_type(self.field, cuts=False))
+        value = self._read(old, self._former)
+        if self._kind == "json":
+            return self._canonical_json(key, old) if self._is_on else self._djangos_json(key, old, value)
+        if self._kind == "numeric":
+            if isinstance(old, int) and value != self._read(old, self._connection.compatibility):
+                self._note(key, "only a site with the setting reads more than 15 of its digits")
+            value = Decimal(old) if isinstance(old, int) else value
+            return assigned(self.field, value, self._connection) if self._is_on else decimals.to_sqlite(value)
+        if value is None or (self._kind == "integer" and not isinstance(value, int)):
+            raise DataError(f"{old!r:.80} is no {self._kind}")
+        prepared = self._prepared(value)
+        if bound([assigned(self.field, prepared, self._connection)]) != (prepared,):
+            raise DataError(f"{old!r:.80} would change when it is saved")
+        return prepared
+
+    def _prepared(self, value: Any) -> Any:
+        """Return a value as Django stores it. A project's field may expect objects of its own."""
+        if isinstance(value, datetime):
+            return self._connection.ops.adapt_datetimefield_value(value)
+        if isinstance(value, timedelta):
+            return value // timedelta.resolution
+        if isinstance(value, UUID):
+            return self._target.get_db_prep_value(value, self._connection)  # a subclass may store the hyphens
+        if self._kind == "inet":
+            self._connection.ops.adapt_ipaddressfield_value(value)  # raises for a text that is no address
+        return str(value) if self._kind in {"date", "time"} else value
+
+    def _canonical_json(self, key: str, old: str) -> Any:
+        # Without a point, the float 1e+23 would come back as an integer.
+        text = _STRING_OR_EXPONENT.sub(lambda found: f"{Decimal(found[1]):.20f}" if found[1] else found[0], old)
+        new = computed(jsonb.canonical, text)
+        if new != old and _keys(new) != _keys(old):
+            self._note(key, "the keys of its objects now have PostgreSQL's order")
+        return new
+
+    def _djangos_json(self, key: str, old: str, value: Any) -> Any:
+        new = self._connection.ops.adapt_json_value(value, getattr(self._target, "encoder", None))
+        if json.loads(new, parse_float=Decimal) != json.loads(old, parse_float=Decimal):
+            raise DataError("Django would save another value, so exact lookups miss this row")
+        if (new != old or self._former == "postgresql") and any(len(each) > 1 for each in _keys(new)):
+            self._note(
+                key, "exact lookups and unique constraints now need the keys in the order in which they are read"
+            )
+        return new
+
+    def _write(self, changes: list[Any]) -> None:
+        """Replace the values that nobody has changed meanwhile. Only the triggers of virtual tables fire."""
+        editor, table = self._editor, self.field.model._meta.db_table
+        virtual = {name for (name,) in editor.look_up(_VIRTUAL_TABLES)}
+        triggers = [part for part in parts_of(editor, table) if (part.kind, part.table) == ("trigger", folded(table))]
+        update = f"UPDATE {self._table} SET {self._column} = %s WHERE _rowid_ = %s AND {self._column} = %s"
+        try:
+            with (
+                serializable(self._connection),
+                without_triggers(editor, [each for each in triggers if virtual.isdisjoint(names(each.sql))]),
+                self._connection.cursor() as cursor,
+            ):
+                cursor.executemany(update, [(new, rowid, old) for rowid, _, old, new in changes])
+            self.rewritten += len(changes)
+        except (DataError, IntegrityError) as error:
+            if len(changes) == 1:
+                self._fault(changes[0][1], error)
+            elif len(self.faults) < NAMED_ROWS:
+                self._write(changes[: len(changes) // 2])
+                self._write(changes[len(changes) // 2 :])
+
+    def _note(self, key: str, what: str) -> None:
+        self.notes.setdefault(what, []).append(key)
+
+    def _fault(self, key: str, error: Exception) -> None:
+        reason = str(error).removesuffix(f" (in {self.field})")
+        if not self._is_on:  # no row stands in the way back
+            self._note(key, f"left as it is: {reason}")
+        elif len(self.faults) < NAMED_ROWS:
+            self.faults.append(about_rows(self.field, [key], reason))
+
+
+def _keys(text: str) -> set[tuple[str, ...]]:
+    """Return the keys of each object in a JSON text, in their order."""
+    found: set[tuple[str, ...]] = set()
+    json.loads(text, object_hook=lambda each: found.add(tuple(each)))
+    return found
