@@ -15,6 +15,7 @@
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
 - ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.
+- ``waiting/``: the wait for other writers beyond the timeout, and the warning about its cause.
 - ``slow.py``: the log of slow statements.
 - ``dump.py``: the implementation of ``iterdump()`` and ``backup()``.
 """

@@ -14,7 +14,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.shortages import log_shortage
-from ..exceptions import CommitOutcomeUnknown, Error, HostLost
+from ..exceptions import CommitOutcomeUnknown, Error, HostLost, LeaseTimeout, Unavailable
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -25,6 +25,7 @@ from .pinning import Pins, reservation
 from .reading import Readers
 from .row_claim import RETRY_SECONDS, RowClaim, still_locked
 from .transaction import Mode, State, Transaction
+from .waiting.patience import is_outage, patiently
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
@@ -44,6 +45,7 @@ class CooperativeTransaction(Transaction):
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
     has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction waits for row locks for
     ``apply_timeout`` beyond its timeout. If it is also immediate, it waits for all of them before it begins.
+    ``patience`` is the time beyond the timeout for which the transaction waits for a turn, and expects others to.
 
     :meth:`step_aside` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
@@ -55,6 +57,7 @@ class CooperativeTransaction(Transaction):
         timeout: float,
         *,
         patient: bool = True,
+        patience: float = 0.0,
         must_stay: Callable[[], bool] = lambda: False,
         **options: Any,
     ) -> None:
@@ -63,6 +66,8 @@ class CooperativeTransaction(Transaction):
             pause = FIRST_PAUSE_SECONDS if self.mode.is_concurrent else node.config.lease_timeout or inf
             self._allowance = self._allowance._replace(step_aside=pause)
         self._patient = patient
+        self._patience = patience
+        self._allowance = self._allowance._replace(patience=patience)
         self._longest_wait = timeout + (node.config.apply_timeout if patient else 0.0)
         self._must_stay = must_stay
         self._thread = "", ""
@@ -76,6 +81,25 @@ class CooperativeTransaction(Transaction):
         author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
+
+    def _latest_deadline(self, deadline: float) -> float:
+        return deadline + self._patience
+
+    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+        begin = super()._begin
+        if self._patience and not nowait:
+            left = self._latest_deadline(deadline) - monotonic()
+            timeout = min(self._timeout, left)
+            return patiently(lambda seconds: begin(monotonic() + seconds), timeout, left - timeout)
+        if not (nowait and self.takes_locks):
+            return begin(deadline, nowait=nowait)
+        try:
+            return begin(deadline)  # NOWAIT concerns only rows
+        except (LeaseTimeout, Unavailable) as error:
+            if is_outage(error):
+                raise
+            why = str(error).removeprefix("database is locked: ")
+            raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
 
     def _saw_the_newest(self) -> bool:
         # After a step aside, the session's base belongs to the reservation of ids, not to the script.

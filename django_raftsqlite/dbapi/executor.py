@@ -6,6 +6,8 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
+from itertools import chain
 from typing import Any
 
 import apsw
@@ -23,7 +25,7 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
 )
-from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node
+from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node, SlowRead, Urgency
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
@@ -44,6 +46,8 @@ from .read_committed import LockingTransaction, ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Mode, Transaction
 from .types import adapt_all
+from .waiting.patience import patiently
+from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _CLASSES = {Mode.RELAXED_IMMEDIATE: LockingTransaction, Mode.READ_COMMITTED: ReadCommittedTransaction}
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
@@ -89,6 +93,11 @@ class Executor:
         self._committed = committed or (lambda: None)
         self._transaction_mode = transaction_mode or ""
         self._pragmas: dict[str, int] = {}
+
+    @property
+    def _patience(self) -> float:
+        """The seconds beyond the timeout for which a write waits for other writers."""
+        return self._node.config.apply_timeout if self.read_committed and self._patient and self.timeout else 0.0
 
     def finish(self, action: Callable[[], None]) -> None:
         """Run ``action``, such as a commit or rollback, which may end the open transaction.
@@ -211,12 +220,33 @@ class Executor:
         elif needs_turn:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
+            plain = classified.keyword == "SELECT" and not (needs_turn or self._readers.current().private)
             if self._reads is not None:
                 self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
+            if plain and isinstance(transaction, ReadCommittedTransaction) and transaction.may_move(sql):
+                return self._read_movable(transaction, sql, parameters, classified)
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
         if transaction.takes_locks and transaction.reader is None:
             return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
+
+    def _read_movable(
+        self, transaction: ReadCommittedTransaction, sql: str, parameters: Any, classified: Classified
+    ) -> Answer:
+        """Run a SELECT on scratch, or on a reader if it keeps writers waiting or the turn has already ended."""
+        if not transaction.reads_aside:
+            with suppress(SlowRead):
+                return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False, movable=True))
+        adapted = self._adapted(sql, parameters)
+        if transaction.can_read_on(self._readers.idle().connection, sql, adapted):
+            transaction.step_aside(Urgency.IF_SAFE)
+            if transaction.reads_aside:
+                answer = self._read_alone(self._readers.current(), sql, parameters, classified)
+                if answer.stream is not None:  # No snapshot may stay open while the transaction writes.
+                    answer = Answer(answer.columns, [*chain.from_iterable(answer.stream)])
+                if transaction.still_has_locks(self._readers.idle().connection):
+                    return answer
+        return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
 
     def _read_snapshot(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         self._read_throttle.give_way()
@@ -309,7 +339,8 @@ class Executor:
         """
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
-        deadline, near_locks = monotonic() + self.timeout, self.read_committed and self._is_near_locks(sql)
+        deadline = monotonic() + self.timeout + self._patience
+        near_locks = self.read_committed and self._is_near_locks(sql)
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
@@ -346,7 +377,7 @@ class Executor:
         """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
         if "raftsqlite_time" not in classified.functions:
             return sql
-        now = f"({self._node.log_time(writes=True)})"
+        now = f"({patiently(lambda _: self._node.log_time(writes=True), self.timeout, self._patience)})"
         for call in reversed(list(_LOG_TIME.finditer(masked(sql)))):
             sql = sql[: call.start()] + now + sql[call.end() :]
         return sql
@@ -367,18 +398,26 @@ class Executor:
             bound = bind(self._readers.current(), sql, parameters)
         statement = Statement(sql, bound, *moment(), counts=self._counts(classified, writes=True))
         solo = classified.solo or not pragmas.get("foreign_keys", 1)
+        submit = partial(
+            self._node.submit, statement, pragmas, solo=solo, definitions=definitions, fences=self.fences
+        )
+        began = monotonic()
         try:
-            result = self._node.submit(
-                statement, pragmas, solo=solo, timeout=self.timeout, definitions=definitions, fences=self.fences
-            )
+            result = patiently(lambda seconds: submit(timeout=seconds), self.timeout, self._patience)
         except StatementError as error:
             self.counting.changes = 0
+            self._warn_if_long(sql, began)
             raise from_statement(error) from error
         except BaseException as error:
             self._note_unknown(error)
             raise
         self._committed()
+        self._warn_if_long(sql, began)
         return result
+
+    def _warn_if_long(self, sql: str, began: float) -> None:
+        if monotonic() - began > WARN_AFTER_SECONDS:
+            warn_if_others_waited(self._node, sql, caller())
 
     def _try(self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int]) -> Result:
         """Run a write on scratch first, and commit the write only afterwards.
@@ -512,7 +551,7 @@ class Executor:
     def _new(self, mode: Mode, **options: Any) -> Transaction:
         kind = _CLASSES.get(mode, CooperativeTransaction)
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        return kind(self._node, self._readers, self.timeout, mode=mode, **options)
+        return kind(self._node, self._readers, self.timeout, mode=mode, patience=self._patience, **options)
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
@@ -565,6 +604,7 @@ class Executor:
         *,
         writes: bool,
         undone: bool = True,
+        movable: bool = False,
     ) -> Result:
         adapted = self._adapted(sql, parameters)
         counts = self._counts(classified, writes=writes)
@@ -577,6 +617,7 @@ class Executor:
                 counts=counts,
                 skip_locked=classified.skip_locked,
                 nowait=classified.nowait,
+                movable=movable,
             )
         except Exception as error:
             if classified.dml:

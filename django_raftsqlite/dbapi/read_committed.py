@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-import time
+import re
 from collections.abc import Sequence
 from dataclasses import replace
+from math import inf
 from types import MappingProxyType
 from typing import Any
 
-from ..common.clock import monotonic
-from ..exceptions import LeaseTimeout, TransactionConflict, Unavailable
+import apsw
+
+from ..exceptions import TransactionConflict
 from ..node.api import Author, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Pinned, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import CHANGED, IS_PUBLISHED, LOCKED, WHOLE, Held, merged
+from ..sqlite.sql.selects import is_unaffected
 from ..sqlite.tables import read_base
-from ..sqlite.text import QUERIES, traits
+from ..sqlite.text import QUERIES, folded, traits
 from .cooperative import CooperativeTransaction
 from .pinning import Pins
-from .row_claim import RETRY_SECONDS
 from .script import Script, Step
 from .transaction import savepoint_statement
 
 _PUBLISHED = result_digest(0, Result(rows=[(1,)]))
+_SOURCE = re.compile(r'(?:from|join)\s+"?(\w+)')
 
 
 class LockingTransaction(CooperativeTransaction):
@@ -44,26 +47,6 @@ class LockingTransaction(CooperativeTransaction):
 
     def _author(self) -> Author:
         return super()._author()._replace(takes_locks=self.takes_locks)
-
-    def _latest_deadline(self, deadline: float) -> float:
-        """Wait for a turn for as long as for a row, since a holder that cannot step aside keeps its turn instead."""
-        return deadline + self._longest_wait - self._timeout
-
-    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
-        latest = self._latest_deadline(deadline)
-        while True:
-            try:
-                return super()._begin(deadline, nowait=nowait and not self.takes_locks)
-            except (LeaseTimeout, Unavailable) as error:
-                # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
-                down = isinstance(error, Unavailable) and (error.reason != "too slow" or error.long_outage)
-                if nowait and self.takes_locks and not down:
-                    why = str(error).removeprefix("database is locked: ")
-                    raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
-                if down or nowait or not self._timeout or monotonic() >= latest:
-                    raise
-                time.sleep(RETRY_SECONDS)
-                deadline = min(monotonic() + self._timeout, latest)
 
     def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
         self._waited = False
@@ -151,15 +134,47 @@ class ReadCommittedTransaction(LockingTransaction):
 
     If a turn is lost instead, its reads are compared only if they may have relied on something that was lost with it:
     a lock that was not published, or another transaction's COMMIT that was still under way.
+
+    A plain SELECT of tables that the transaction has not changed needs no turn, once the locks are published.
     """
 
     _reads_are_exposed = False  # whether the loss of this turn would take away what a read may have relied on
     _checked_locks: Held = MappingProxyType({})  # the locks whose loss the script would notice
+    _changed: frozenset[str] | None = frozenset()  # the tables written in any turn, or None if they are unknown
+    _pinned_session: WriteSession | None = None  # the session whose turn ended with the locks published
+
+    def may_move(self, sql: str) -> bool:
+        """Return whether a SELECT could probably leave scratch, judging quickly by its text."""
+        if self._changed is None or self._allowance.step_aside == inf or not self._can_return():
+            return False
+        return self._changed.isdisjoint(_SOURCE.findall(folded(sql)))
+
+    @property
+    def reads_aside(self) -> bool:
+        """Whether the transaction has stepped aside, and this node's file has all that it saw of others."""
+        return self.session is self._pinned_session
+
+    def can_read_on(self, reader: apsw.Connection, sql: str, parameters: Parameters) -> bool:
+        """Return whether, by SQLite's own account, a SELECT reads nothing that the transaction has changed."""
+        try:
+            return self._changed is not None and is_unaffected(reader, sql, parameters, self._changed)
+        except Exception:
+            return False  # scratch reports the statement's error
+
+    def still_has_locks(self, reader: apsw.Connection) -> bool:
+        """Return whether the published locks have neither expired nor been lost in a restore."""
+        if read_base(reader).lineage != self._lineage:
+            return False
+        return not self._checked_locks or bool(reader.execute(IS_PUBLISHED, (self._id,)).get)
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         if isinstance(outcome, Result) and outcome.footprint is not None:
             step.pinned = outcome.footprint.pinned
             self._note_locks(outcome.footprint.locks)
+            if self._changed is not None:
+                self._changed |= {lock.table for lock in outcome.footprint.locks}
+        elif isinstance(outcome, Result):
+            self._changed = None
         super()._record_write(step, outcome)
 
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
@@ -183,6 +198,7 @@ class ReadCommittedTransaction(LockingTransaction):
         if not self.takes_locks:
             return
         steps, self._net, self._script, self._reads_are_exposed = self._net, [], Script(), False
+        self._pinned_session = self.session
         self._checked_locks = merged(lock for step in steps for lock in step.locks)
         if self._checked_locks:
             self._script.add(self._publication_check())

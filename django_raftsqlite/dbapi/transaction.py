@@ -31,7 +31,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict
-from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, WriteSession
+from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.tables import read_base
@@ -41,9 +41,11 @@ from .errors import from_statement, operational
 from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
+from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before one repeats.
 _LARGEST_SEED = 2**63 - 1
+_NOTABLE_SECONDS = 0.25  # A warning names the slowest statement that took this long, or else the first write.
 
 
 class Mode(Enum):
@@ -156,6 +158,8 @@ class Transaction(ABC):
         self._script = Script()
         self._pragmas: dict[str, int] = {}
         self._reason = self._latest = ""
+        self._notable: tuple[str, str] | None = None  # the SQL and the caller that a warning would name
+        self._slowest = _NOTABLE_SECONDS
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
         self._row_deadline: float | None = None  # set once the current statement has met a row lock
@@ -301,6 +305,7 @@ class Transaction(ABC):
             return
         self._readers.drain()
         self._pragmas, self._reason, self._latest = dict(pragmas), reason, reason
+        notable = reason, caller()
         deadline = monotonic() + self._timeout
         if unless_empty is None:
             session = self._begin(deadline, nowait=nowait)
@@ -321,7 +326,7 @@ class Transaction(ABC):
             if isinstance(error, TransactionConflict | Ended):
                 self._lose(error)
             raise
-        self.session = session
+        self.session, self._notable = session, notable
         self._script_base = self.seen = session.base
         for place, savepoint in enumerate(self._savepoints):
             self._savepoints[place] = savepoint._replace(mark=len(self._net))
@@ -460,17 +465,18 @@ class Transaction(ABC):
         counts: Counts | None = None,
         skip_locked: bool = False,
         nowait: bool = False,
+        movable: bool = False,
     ) -> Result:
         """Run a statement on the write session, and record the statement in the script.
 
         Raise PEP 249's exceptions. ``inserted`` is set to the new rowid, if any. A failure may roll back the whole
         transaction. With ``skip_locked``, an empty result is not recorded, so a rebase may find rows without a
-        conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
+        conflict. With ``nowait``, a locked row raises LeaseTimeout at once. A ``movable`` SELECT may raise SlowRead.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
         self._latest, self._row_deadline, self.inserted = sql, None, None
         try:
-            result = self._run(statement, nowait=nowait)
+            result = self._run(statement, nowait=nowait, movable=movable)
         except StatementError as error:
             if writes:
                 expected = statement._replace(expect=result_digest(error.applied_code, None))
@@ -507,12 +513,11 @@ class Transaction(ABC):
         else:
             self._script.read(statement).end(None, outcome)
 
-    def _run(self, statement: Statement, *, nowait: bool) -> Result:
+    def _run(self, statement: Statement, *, nowait: bool, movable: bool) -> Result:
         while True:
-            assert self.session is not None
             try:
-                return self.session.execute(statement)
-            except StatementError:
+                return self._timed(statement, movable=movable)
+            except (StatementError, SlowRead):
                 raise
             except (Moved, LeaseLost, HostLost) as error:
                 if nowait and isinstance(error, RowLocked):
@@ -523,6 +528,15 @@ class Transaction(ABC):
                 # run. COMMIT could then send other writes than the application saw.
                 self._lose(error)
                 raise
+
+    def _timed(self, statement: Statement, *, movable: bool) -> Result:
+        assert self.session is not None
+        began = monotonic()
+        try:
+            return self.session.execute(statement, movable=movable)
+        finally:
+            if (seconds := monotonic() - began) > self._slowest:
+                self._slowest, self._notable = seconds, (statement.sql, caller())
 
     # ---- savepoints
 
@@ -652,6 +666,9 @@ class Transaction(ABC):
         finally:
             while self.at_end:
                 self.at_end.pop()()
+        notable, self._notable = self._notable, None
+        if notable is not None and monotonic() - self._began > WARN_AFTER_SECONDS:
+            warn_if_others_waited(self._node, *notable, transaction=self._id, sent=self.committed)
 
     def _leave(self, *, undo: bool) -> None:
         try:

@@ -215,12 +215,15 @@ class Allowance(NamedTuple):
       applies instead if that is longer.
     - ``step_aside`` is the idle time after which the transaction gives up its turn to waiting writers, if it can
       continue afterwards.
+    - ``patience`` is the time for which other writers wait beyond their timeout. ``wanted`` ends no statement before
+      the oldest of them has waited about that long.
     """
 
     wanted: float = inf
     at_most: float = inf
     idle: float = 0.0
     step_aside: float = inf
+    patience: float = 0.0
 
 
 UNLIMITED = Allowance()
@@ -281,6 +284,10 @@ class RowLocked(Moved):
         self.wanted, self.granted, self.by = RowLock(*wanted), [RowLock(*each) for each in granted], by
 
 
+class SlowRead(Moved):
+    """The node has interrupted a movable SELECT because other writers wait. It should run on a reader instead."""
+
+
 class NeedsTrial(Exception):
     """A direct write was not executed, because it could have met a row lock. The caller must run it on scratch."""
 
@@ -307,8 +314,8 @@ class _Session(Protocol):
     def claim(self) -> bytes:
         """The 16-byte id under which this node requested the write lease that the session uses."""
 
-    def execute(self, statement: Statement) -> Result:
-        """Run a read, a write or a SAVEPOINT command on scratch.
+    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
+        """Run a read, a write or a SAVEPOINT command on scratch. A ``movable`` SELECT may raise SlowRead.
 
         Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or HostLost
         (the hosting process ended, and another session may be begun at once).
@@ -507,6 +514,12 @@ class Node(Protocol):
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
 
+    def kept_waiting(self, transaction: str, *, sent: bool) -> float:
+        """Return the seconds for which a transaction has kept other writers waiting. Raises OperationalError.
+
+        With ``sent``, the time for which they waited while this thread's latest request was applied is added.
+        """
+
     def log_time(self, *, writes: bool = False) -> int:
         """Return about what `raftsqlite_time()` would return now. Pass ``writes`` if a write will use the value."""
 
@@ -602,6 +615,8 @@ class Backend(Protocol):
         A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's
         :class:`Watcher`. Return an empty string when the timeout expires.
         """
+
+    def kept_waiting(self, transaction: str, request: bytes) -> float: ...
 
     def permit_reads(self, *, timeout: float) -> None:
         """Wait until this node's file is up to date enough to be read, which may take a while after a start.

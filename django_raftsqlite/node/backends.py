@@ -94,13 +94,18 @@ class Backends:
         """Whether this process hosts the node at the moment."""
         return isinstance(self._backend, HostedNode)
 
+    @property
+    def existing(self) -> Backend | None:
+        """The backend if it is open and usable, or else None."""
+        backend = self._backend
+        return backend if backend is not None and not backend.lost and self.mine else None
+
     def current(self, deadline: float | None = None) -> Backend:
         """Return the hosted or attached node.
 
         Raises OperationalError if the node cannot be opened, and Unavailable if the deadline passes first.
         """
-        backend = self._backend
-        if backend is not None and not backend.lost and self.mine:
+        if (backend := self.existing) is not None:
             return backend
         if not self.mine:
             raise OperationalError(f"the node of {self.config.name} was opened before this process forked")

@@ -45,6 +45,7 @@ from .protocol import Protocol, describe_blockers
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .serving import Serving
 from .status.busy import Busy
+from .status.delays import Delays
 from .status.report import Report
 from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
@@ -90,6 +91,7 @@ class Calls:
     _lane: ScratchLane
     _file_health: FileHealth
     _busy: Busy
+    _delays: Delays
     _measures: Measures
     _log_time: LogTime
     _protocol: Protocol
@@ -497,6 +499,9 @@ class Calls:
 
     def figures(self) -> dict[str, Any]:
         return self._measures.to_builtins()
+
+    def kept_waiting(self, transaction: str, request: bytes) -> float:
+        return self._delays.longest(transaction) + self._delays.longest(request)
 
     def note(self, counts: Mapping[str, int]) -> None:
         self._measures.figures.note(counts)

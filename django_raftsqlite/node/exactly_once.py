@@ -154,6 +154,7 @@ class RequestSender:
 
     def __init__(self, config: NodeConfig, backends: Backends) -> None:
         self.origin = Origin()
+        self.latest = threading.local()  # ``request`` is the id of the thread's latest request
         self._fences = from_environment(config.name)
         self._config = config
         self._backends = backends
@@ -246,6 +247,7 @@ class RequestSender:
                 if monotonic() >= deadline:
                     deadline = monotonic() + timeout
             request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
+            self.latest.request = request.id.to_bytes()
             try:
                 if session is not None and (fenced or request.pieces) and not self._seal(session):
                     session = None

@@ -76,6 +76,7 @@ from .start.lock import FolderLock
 from .start.members_file import is_alone
 from .start.startup import open_machine, raft_config
 from .status.busy import Busy
+from .status.delays import Delays
 from .status.report import Report
 from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
@@ -239,6 +240,7 @@ class HostedNode(Calls):
             config, driver, reports, applier, complete=lambda: self._note.complete, report=self.progress
         )
         self._busy = Busy(self, applier, reports, leader=leader)
+        self._delays = Delays(self._lease_queue, applier, lambda: machine.holders)
         self._entry_fetcher = EntryFetcher(address, driver, reports)
         self._archiver = (
             None
@@ -313,6 +315,7 @@ class HostedNode(Calls):
             _Part(None, RECEIPTS, self._receipts.on_message),
             _Part(lambda tick: self._serving.tick(tick.view)),
             _Part(self._tick_telemetry),
+            _Part(lambda tick: self._delays.tick(*tick)),
             _Part(lambda _: self._member_changes.tick(), MEMBERS, self._member_changes.on_message),
             _Part(lambda _: self._agreement.tick()),
             _Part(lambda tick: self._note_members(tick.view)),

@@ -229,6 +229,11 @@ class ProcessNode:
             lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
         )
 
+    def kept_waiting(self, transaction: str, *, sent: bool) -> float:
+        request = getattr(self.request_sender.latest, "request", b"") if sent else b""
+        backend = self._backends.existing  # a new host would know nothing
+        return 0.0 if backend is None else backend.kept_waiting(transaction, request)
+
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """Record that the backup ``name`` belongs to this database, and wait until the record is applied here."""
         deadline = monotonic() + timeout
@@ -332,8 +337,8 @@ class Session:
     def claim(self) -> bytes:
         return self._session.claim
 
-    def execute(self, statement: Statement) -> Result:
-        return self._session.execute(statement)
+    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
+        return self._session.execute(statement, movable=movable)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         return self._session.repeat(statements)

@@ -137,6 +137,11 @@ def without_comments(sql: str) -> str:
     return _TOKEN.sub(lambda found: " " if found.lastgroup == "space" else found.group(), sql)
 
 
+def without_literals(sql: str) -> str:
+    """Return the text with a question mark in place of each string and number, since these may be parameters."""
+    return _TOKEN.sub(lambda found: "?" if found.lastgroup == "string" or found[0][0].isdigit() else found[0], sql)
+
+
 def masked(sql: str) -> str:
     """Return the text with quotes in place of strings and quoted names, and spaces in place of comments.
 

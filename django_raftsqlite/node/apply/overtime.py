@@ -13,6 +13,10 @@ _CHECK_AFTER_SECONDS = 1.0
 """The running time after which a statement is stopped if the process that sent the statement has ended."""
 _ABANDON_AFTER_SECONDS = 1.0
 """The time after which an interrupted statement is assumed to be inside a call that cannot be interrupted."""
+_MOVE_AFTER_SECONDS = 0.1
+"""The time for which a turn's movable SELECTs may run in all, if other writers wait."""
+_HANDOVER_SECONDS = 0.5
+"""The time in which an interrupted statement is rolled back, and the next writer gets its turn."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
 """The keywords of statements that may run forever. Any other statement makes at most one pass through a table."""
 
@@ -22,18 +26,29 @@ class Running:
 
     ``meant`` is true if the transaction has already changed the schema. Slow statements are then expected, as in a
     table rebuild, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The
-    applier interrupts without setting a reason, and the statement is then run again.
+    applier interrupts without setting a reason, and the statement is then run again. ``moves`` means that a
+    ``movable`` SELECT was interrupted so that it runs on a reader.
     """
 
-    __slots__ = ("_endless", "_interrupted", "_since", "_sql", "meant", "stopped")
+    __slots__ = ("_endless", "_interrupted", "_since", "_sql", "meant", "movable", "moves", "stopped")
 
-    def __init__(self, sql: str, *, meant: bool) -> None:
+    def __init__(self, sql: str, *, meant: bool, movable: bool = False) -> None:
         self._sql = sql
         self._endless: bool | None = None
         self._since = monotonic()
         self.meant = meant
+        self.movable, self.moves = movable, False
         self.stopped: str | None = None
         self._interrupted: float | None = None
+
+    @property
+    def seconds(self) -> float:
+        """The time for which the statement has run."""
+        return monotonic() - self._since
+
+    def is_worth_moving(self, turn: Turn) -> bool:
+        """Return whether the turn's movable SELECTs have taken longer than repeating its other statements would."""
+        return self.movable and turn.reading + self.seconds > max(_MOVE_AFTER_SECONDS, turn.replay - turn.reading)
 
     def ignores_interrupt(self) -> bool:
         """Return whether the statement has kept running for more than a second after being interrupted.
@@ -48,7 +63,7 @@ class Running:
 
         ``wanted`` means that other writers are waiting for the write lease.
         """
-        seconds = monotonic() - self._since
+        seconds = self.seconds
         if seconds > _CHECK_AFTER_SECONDS and turn.gone():
             return "the process that ran it has ended"
         allowance = turn.allowance
@@ -60,7 +75,10 @@ class Running:
             )
         tried = not isinf(allowance.at_most)
         if wanted and seconds > allowance.wanted and (tried or self._may_be_endless()):
-            return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
+            if not allowance.patience:
+                return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
+            if monotonic() - turn.oldest_waiter > allowance.patience - _HANDOVER_SECONDS:
+                return _describe_interrupt(seconds, 'other writers have waited for OPTIONS["apply_timeout"]')
         return None
 
     def _may_be_endless(self) -> bool:

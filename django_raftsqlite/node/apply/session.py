@@ -56,18 +56,18 @@ class LocalSession:
     def claim(self) -> bytes:
         return self._turn.claim
 
-    def execute(self, statement: Statement) -> Result:
-        (result,) = self.repeat([statement])
+    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
+        (result,) = self.repeat([statement], movable=movable)
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
+    def repeat(self, statements: Sequence[Statement], *, movable: bool = False) -> list[Result | StatementError]:
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
             self._turn.last, self._turn.ran = statements[-1].sql, True
-        results, self._in_transaction = self._lane.execute(self._turn, statements)
+        results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
         return results
 
     def resume(self) -> None:

@@ -24,7 +24,7 @@ from ...sqlite.entry import (
 from ...sqlite.errors import NodeFault, StatementError
 from ...sqlite.replay.row_locks import Blocked
 from ...sqlite.trial.scratch import Scratch
-from ..api import Ended, LeaseLost, Moved, RowLocked
+from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead
 from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
@@ -101,7 +101,7 @@ class ScratchLane:
                 if self._turn is not turn:
                     self._turn.lost = self._turn.lost or "another transaction of this node got the write lease"
                 self._scratch_back()
-            self._turn, turn.replay = turn, 0.0
+            self._turn, turn.replay, turn.reading = turn, 0.0, 0.0
             with _Busy(turn):
                 while True:
                     turn.moved = False
@@ -114,16 +114,18 @@ class ScratchLane:
                     self._settled.wait(seconds)
                     self._check_lease(turn)
 
-    def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
+    def execute(
+        self, turn: Turn, statements: Sequence[Statement], *, movable: bool = False
+    ) -> tuple[list[Ran], bool]:
         """Run statements on scratch, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled scratch back,
-        and LeaseLost; in both cases, none of the transaction's changes remain on scratch.
+        SlowRead if ``movable``, and LeaseLost; in all cases, none of the transaction's changes remain on scratch.
         """
         results: list[Ran] = []
         with self._mutex, _Working(self, turn):
             for statement in statements:
-                running = self._running = Running(statement.sql, meant=self._scratch.changed_schema)
+                running = self._running = Running(statement.sql, meant=self._scratch.changed_schema, movable=movable)
                 try:
                     result = self._scratch.execute(statement)
                     if running.stopped is not None:  # the interrupt came during the statement's last step
@@ -137,6 +139,8 @@ class ScratchLane:
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
                         break
+                    if interrupted and running.moves:
+                        raise SlowRead from None
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
                         turn.needs_committed = True
@@ -148,6 +152,7 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
+                    turn.reading += running.seconds if movable else 0.0
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
@@ -166,6 +171,9 @@ class ScratchLane:
             if running.stopped is not None:
                 self._scratch.interrupt()
                 return running.stopped if running.ignores_interrupt() else None
+            if wanted and running.is_worth_moving(turn):
+                running.moves = True
+                self._scratch.interrupt()
         return None
 
     def open_foreign_keys(self, turn: Turn) -> bool:

@@ -132,6 +132,9 @@ class AttachedNode:
         figures: dict[str, Any] = self._call(["figures"], self.config.timeout)
         return figures
 
+    def kept_waiting(self, transaction: str, request: bytes) -> float:
+        return float(self._call(["kept_waiting", transaction, request], CLOSE_TIMEOUT_SECONDS))
+
     def note(self, counts: Mapping[str, int]) -> None:
         self._call(["note", dict(counts)], CLOSE_TIMEOUT_SECONDS)
 
@@ -295,14 +298,14 @@ class AttachedSession:
         self.base = base
         self.claim = claim
 
-    def execute(self, statement: Statement) -> Result:
-        (result,) = self.repeat([statement])
+    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
+        (result,) = self.repeat([statement], movable=movable)
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        message = ["run", [statement_to_builtins(statement) for statement in statements]]
+    def repeat(self, statements: Sequence[Statement], *, movable: bool = False) -> list[Result | StatementError]:
+        message = ["run", [statement_to_builtins(statement) for statement in statements], movable]
         results, self._in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 

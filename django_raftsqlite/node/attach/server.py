@@ -167,6 +167,7 @@ class _Connection:
             "entry": (host.wait_for_entry, _LAST),
             "status": (server.status, None),
             "figures": (host.figures, None),
+            "kept_waiting": (host.kept_waiting, None),
             "note": (host.note, None),
             "members": (self._change_members, _LAST),
             "end": (host.end_transaction, _LAST),
@@ -256,10 +257,10 @@ class _Connection:
         self._session = self._host.begin_turn(turn, pragmas, timeout=timeout)
         return tuple(self._session.base), self._session.claim
 
-    def _run(self, statements: list[Any]) -> Any:
+    def _run(self, statements: list[Any], movable: bool = False) -> Any:
         """Run the statements in the session. Return the results, and whether the transaction is still open."""
         session = self._need_session()
-        results = session.repeat([make_statement(statement) for statement in statements])
+        results = session.repeat([make_statement(statement) for statement in statements], movable=movable)
         return [wire.encode_ran(result) for result in results], session.in_transaction
 
     def _resume(self) -> Any:

@@ -34,7 +34,7 @@ from ...sqlite.entry import (
     unpack,
 )
 from ...sqlite.errors import StatementError
-from ..api import Ended, LeaseLost, Moved, RowLocked
+from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead
 from ..requests import OriginClosed, Request
 
 PROTOCOL = 11
@@ -306,7 +306,9 @@ def decode_ran(value: Any) -> Result | StatementError:
     return result
 
 
-_NAMED: dict[str, Any] = {each.__name__: each for each in (OriginClosed, Moved, LeaseLost, Ended, HostBusy)} | {
+_NAMED: dict[str, Any] = {
+    each.__name__: each for each in (OriginClosed, Moved, SlowRead, LeaseLost, Ended, HostBusy)
+} | {
     name: getattr(exceptions, name)
     for name in (
         "DataError",

@@ -71,6 +71,8 @@ class Turn(Latch[int | TurnDenied]):
     - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
     - ``busy`` means that a statement is running, and ``used`` is the time of the last activity.
     - ``worked`` is the total seconds of work, and ``replay`` the seconds spent on the statements now on scratch.
+    - ``reading`` is the part of ``replay`` that went into SELECTs which could have run on a reader.
+    - ``oldest_waiter`` is the earliest time at which a writer that waits for this turn may have begun to wait.
     - ``step_aside_requested_at`` is the time of the last request to step aside, and ``urgency`` its kind.
     - ``wanted_since`` is the time since which others wait, and ``idled`` the sum of the pauses that have ended since.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
@@ -92,7 +94,9 @@ class Turn(Latch[int | TurnDenied]):
         "moved",
         "needs_committed",
         "nowait",
+        "oldest_waiter",
         "ran",
+        "reading",
         "replay",
         "since",
         "step_aside_requested_at",
@@ -129,8 +133,8 @@ class Turn(Latch[int | TurnDenied]):
         self.lost: str | None = None
         self.moved = False
         self.busy = False
-        self.worked = self.replay = self.idled = 0.0
-        self.wanted_since = inf
+        self.worked = self.replay = self.reading = self.idled = 0.0
+        self.wanted_since = self.oldest_waiter = inf
         self.urgency = Urgency.NONE
         self.step_aside_requested_at = -inf
         self.ran = self.steps_aside = self.needs_committed = False
@@ -208,6 +212,7 @@ class LeaseQueue:
         # wait, the value is infinite, and the run ends with the last queued transaction.
         self._ends: float | None = None
         self._elsewhere: str | None = None
+        self._claimed = self._oldest_remote = inf  # when this node, and the requests behind it, joined the queue
         self._watchers: dict[str, tuple[threading.Condition, float]] = {}  # with the end of each poll
         self.finished = -inf
 
@@ -407,6 +412,8 @@ class LeaseQueue:
             return None
         if self.wanted or self._closes < inf or (self.contested and turn.allowance.step_aside <= MAX_PAUSE_SECONDS):
             turn.wanted_since = min(turn.wanted_since, monotonic())
+            local = self._waiting[0].began if self._waiting else inf
+            turn.oldest_waiter = min(turn.oldest_waiter, local, self._oldest_remote)
             return turn
         turn.wanted_since = inf
         return None
@@ -436,6 +443,7 @@ class LeaseQueue:
         if self._index is None and self._claim is None and self._waiting:
             first = self._waiting[0]
             self._claim = secrets.token_bytes(16)
+            self._claimed, self._oldest_remote = monotonic(), inf
             self._host.claim_lease(self._claim, str(first), all(turn.nowait for turn in self._waiting))
         elif self._index is None and self._claim is not None and not self._waiting:
             self._return()
@@ -482,6 +490,9 @@ class LeaseQueue:
             if self._claim != claim or self._index is None:
                 return True
             self._ends = monotonic() + run
+            if run < inf:
+                # A notice that comes with the grant is about requests that may be as old as this node's claim.
+                self._oldest_remote = min(self._oldest_remote, self._claimed if run else monotonic())
             if self._holder is not None or self._waiting:
                 self._wake_watcher()
                 return True

@@ -432,9 +432,9 @@ def test_queued_batches_wait_in_their_order(site):
 @pytest.mark.parametrize(
     ("before", "pending", "conflicts"),
     [
-        ("SELECT 1", False, False),
+        ("SELECT 1 FROM item", False, False),
         (FIRST, False, False),
-        ("SELECT 1", True, True),
+        ("SELECT 1 FROM item", True, True),
         (f"SELECT 1 FROM item WHERE id = 3 {FOR_UPDATE}", False, True),
         (f"SELECT 1 FROM item WHERE id = 1 {FOR_UPDATE}", False, True),  # a stronger lock than the UPDATE's
     ],

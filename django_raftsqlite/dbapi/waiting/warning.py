@@ -1,0 +1,49 @@
+"""The warning about a transaction or statement that has kept other writers waiting."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import sysconfig
+from contextlib import suppress
+from functools import cache
+from traceback import walk_stack
+
+from ...exceptions import OperationalError
+from ...node.api import Node
+from ...sqlite.text import shortened, without_literals
+
+logger = logging.getLogger("django_raftsqlite.statements")
+
+WARN_AFTER_SECONDS = 1.0
+
+_FRAMEWORKS = sys.stdlib_module_names | {"django", "django_raftsqlite", "asgiref"}
+
+
+def caller() -> str:
+    """Return the file and line of the project's innermost call in this thread, or else those of a library's."""
+    library = ""
+    for frame, line in walk_stack(sys._getframe()):
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _FRAMEWORKS:
+            place = f"{frame.f_code.co_filename}:{line}"
+            if not _is_installed(frame.f_code.co_filename):
+                return place
+            library = library or place
+    return library or "a thread without the project's code"
+
+
+@cache
+def _is_installed(file: str) -> bool:
+    return "/site-packages/" in file or "/dist-packages/" in file or file.startswith(sysconfig.get_path("scripts"))
+
+
+def warn_if_others_waited(node: Node, sql: str, place: str, *, transaction: str = "", sent: bool = True) -> None:
+    """Warn if others waited long for a ``transaction``, or for the request that this thread has just ``sent``."""
+    with suppress(OperationalError):  # the write has ended, and its outcome must reach the application
+        if (seconds := node.kept_waiting(transaction, sent=sent)) > WARN_AFTER_SECONDS:
+            logger.warning(
+                "%s kept other writers waiting for %.1f s; split the work into shorter transactions: %s",
+                place,
+                seconds,
+                shortened(without_literals(sql)),
+            )

@@ -1,0 +1,230 @@
+"""Long work beside other writers: who leaves the turn, who waits for how long, and what is logged."""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+from django_raftsqlite import dbapi
+from django_raftsqlite.dbapi import executor, transaction
+from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.waiting import warning
+from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
+from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.apply import overtime
+from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.replay import row_locks, transactions
+from django_raftsqlite.sqlite.replay.locks import LockAction
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from tests.support.deadlines import scaled
+from tests.support.nodes import eventually
+
+from .test_read_committed import FIRST, SECOND, Site
+
+SLOW = "(WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT 1 FROM c WHERE goes_on(i)) SELECT max(i) FROM c)"
+"""A subquery that runs until the test ends it, and then gives 1."""
+VISIT = "INSERT INTO unrelated VALUES (1)"
+TIMEOUT = 0.1
+
+
+class BusySite(Site):
+    def __init__(self, path, stack, apply_timeout):
+        self.running, self.finish = threading.Event(), threading.Event()
+        config = NodeConfig(
+            path, "localhost", ("localhost",), durable=False, apply_timeout=apply_timeout, registrars=(self.register,)
+        )
+        node = ProcessNode(config)
+        stack.callback(node.close)
+        super().__init__(node, stack)
+
+    def register(self, connection):
+        connection.create_function("goes_on", 1, self.goes_on, deterministic=True)
+
+    def goes_on(self, _value):
+        self.running.set()
+        return not self.finish.wait(0.002)
+
+    def worker(self, timeout=None, **options):
+        """Return a read committed connection of a new attached process."""
+        node = ProcessNode(replace(self.node.config, host=False))
+        self.stack.callback(node.close)
+        connection = dbapi.Connection(node, timeout=timeout or scaled(5), **options)
+        self.stack.callback(connection.close)
+        connection.read_committed = True
+        return connection
+
+    def run(self, connection, *statements):
+        """Run statements in another thread. The future has the rows of each."""
+        return self.pool.submit(lambda: [connection.execute(sql).fetchall() for sql in statements])
+
+    def run_slow(self, connection, *statements):
+        future = self.run(connection, *statements)
+        assert self.running.wait(scaled(5))
+        return future
+
+    def keep_waiting(self, seconds):
+        """Wait until the node has seen that somebody kept others waiting for so long."""
+        longest = self.node.backend()._delays._longest
+        eventually(lambda: max([0, *longest.values()]) > seconds, "others wait")
+
+
+@pytest.fixture
+def site(request, tmp_path, monkeypatch):
+    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
+    with ExitStack() as stack:
+        site = BusySite(tmp_path / "db.sqlite3", stack, getattr(request, "param", scaled(20)))
+        yield site
+        site.finish.set()
+
+
+def test_a_slow_select_of_unchanged_tables_lets_writers_pass_and_keeps_its_locks(site):
+    reporter = site.worker()
+    report = site.run_slow(reporter, "BEGIN", FIRST, f"SELECT {SLOW}, count(*) FROM line")
+    site.rows(SECOND)
+    waiter = site.start(site.connect().execute, FIRST)
+    assert not (report.done() or waiter.done())
+    site.finish.set()
+    assert report.result()[-1] == [(1, 1)]
+    reporter.commit()
+    waiter.result()
+    assert site.rows("SELECT n FROM item") == [(2,), (1,), (0,)]
+
+
+def test_many_short_selects_add_up_to_a_slow_one(site, monkeypatch):
+    reporter = site.worker()
+    monkeypatch.setattr(reporter.node.watcher, "watch", lambda *_, **__: None)  # as if no pause were ever noticed
+    site.run(reporter, "BEGIN", FIRST).result()
+    visit = site.run(site.plain, VISIT)
+    while not visit.done():
+        reporter.execute("SELECT goes_on(a.n + b.n) FROM keyless a, keyless b").fetchall()
+    visit.result()
+    reporter.commit()
+
+
+@pytest.mark.parametrize(
+    ("write", "read", "expected"),
+    [
+        (FIRST, "SELECT sum(n) FROM keyless, item USING (n)", 1),
+        (FIRST, "SELECT sum(n) FROM offer", 1),
+        ("DELETE FROM line", "SELECT count(*) FROM part", 0),
+        ("INSERT INTO page (body) VALUES ('x')", "SELECT count(*) FROM search('x')", 1),
+        ("INSERT INTO search VALUES ('x')", "SELECT count(*) FROM search_content", 1),
+        ("UPDATE sqlite_sequence SET seq = 9", "SELECT max(seq) FROM sqlite_sequence", 9),
+        ("INSERT INTO raftsqlite_notices (n) VALUES (1)", "SELECT count(*) FROM raftsqlite_notices", 1),
+        ("PRAGMA user_version = 7", "SELECT * FROM pragma_user_version", 7),
+        ("INSERT INTO Übung (code) VALUES ('a')", "SELECT count(*) FROM main.ÜBUNG", 1),
+    ],
+)
+def test_a_select_always_sees_the_changes_of_earlier_turns(site, write, read, expected):
+    site.rows("CREATE VIEW offer AS SELECT n FROM item")
+    site.rows("CREATE TABLE raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, n)")
+    assert site.begin(write).execute(read).fetchall() == [(expected,)]
+
+
+@pytest.mark.parametrize("rest", ["offer", "item", f"keyless {FOR_UPDATE}"])
+def test_a_slow_select_that_locks_rows_or_reads_its_own_changes_keeps_the_turn(site, rest):
+    site.rows("CREATE VIEW offer AS SELECT n FROM item")
+    report = site.run_slow(site.worker(), "BEGIN", FIRST, f"SELECT {SLOW}, n FROM {rest}", "COMMIT")
+    visit = site.run(site.plain, VISIT)
+    site.keep_waiting(2.5 * overtime._MOVE_AFTER_SECONDS)
+    assert not visit.done()
+    site.finish.set()
+    assert report.result()[2][0] == (1, 1)
+
+
+def test_a_transaction_that_has_stepped_aside_reads_without_a_turn_only_while_it_has_its_locks(site):
+    holder = site.begin(FIRST)
+    assert holder.execute("SELECT count(*) FROM unrelated").fetchall() == [(1,)]
+    assert holder.transaction.state is State.STEPPED_ASIDE
+    (name,) = site.holders()
+    site.node.request_lock(row_locks.claim_request(LockAction.RELEASE, name), timeout=scaled(5))
+    with pytest.raises(TransactionConflict, match="row locks expired"):
+        holder.execute("SELECT count(*) FROM unrelated")
+
+
+def test_a_long_statement_and_all_kinds_of_writers_outlast_the_timeout_but_services_do_not(site):
+    timeout = scaled(TIMEOUT)
+    registered = site.worker(timeout)
+    registered.execute(VISIT)
+    chore = site.run_slow(site.worker(timeout), f"UPDATE item SET n = {SLOW}")
+    visits = [
+        site.run(registered, VISIT),
+        site.run(site.worker(timeout), VISIT),
+        site.run(site.worker(timeout), "INSERT INTO unrelated SELECT 1"),
+    ]
+    with pytest.raises(LeaseTimeout):
+        site.worker(timeout, patient=False).execute(VISIT)
+    site.keep_waiting(3 * timeout)
+    site.finish.set()
+    for each in (chore, *visits):
+        each.result()
+    assert site.rows("SELECT sum(n) FROM item UNION ALL SELECT count(*) FROM unrelated") == [(3,), (4,)]
+
+
+@pytest.mark.parametrize("site", [scaled(1)], indirect=True)
+@pytest.mark.parametrize(("count", "statements"), [(1, [VISIT]), (2, ["BEGIN", VISIT, "COMMIT"])])
+def test_endless_statements_end_before_the_writer_behind_them_fails(site, count, statements):
+    workers, visitor = [site.worker(scaled(2 * TIMEOUT)) for _ in range(count)], site.worker(scaled(3 * TIMEOUT))
+    for each in (*workers, visitor):
+        each.execute(VISIT)
+    chores = [site.run_slow(each, f"UPDATE item SET n = {SLOW}") for each in workers]
+    eventually(lambda: len(site.node.status()["transactions"]) == count, "all are queued")
+    site.run(visitor, *statements).result()
+    for chore in chores:
+        with pytest.raises(OperationalError, match="other writers have waited for"):
+            chore.result()
+
+
+@pytest.fixture
+def warnings(caplog, monkeypatch):
+    for module in (warning, executor, transaction):
+        monkeypatch.setattr(module, "WARN_AFTER_SECONDS", scaled(TIMEOUT))
+    return lambda: [each.getMessage() for each in caplog.records if each.name == warning.logger.name]
+
+
+@pytest.mark.parametrize("way", ["turn", "rows", "apply"])
+def test_whoever_kept_others_waiting_logs_one_warning_with_its_line_and_no_values(site, warnings, monkeypatch, way):
+    connection, visitor, run = site.worker(), site.worker(), transactions.run
+
+    def pause():
+        site.running.set()
+        assert site.finish.wait(scaled(10))
+
+    def apply_slowly(applier, statement):
+        if "secret" in statement.sql:
+            pause()
+        return run(applier, statement)
+
+    def chore():
+        connection.execute(f"UPDATE item SET name = 'secret' || ?, n = {value} WHERE id = 1", ["private"])
+        pause()
+        connection.commit()
+
+    visitor.execute(VISIT)
+    value = SLOW if way == "turn" else "4711"
+    if way == "apply":
+        monkeypatch.setattr(transactions, "run", apply_slowly)
+    else:
+        connection.execute("BEGIN")
+    done = site.pool.submit(chore)
+    assert site.running.wait(scaled(5))
+    visit = site.run(visitor, FIRST)
+    site.keep_waiting(scaled(TIMEOUT))
+    site.finish.set()
+    done.result(), visit.result()
+    (line,) = warnings()
+    assert line.startswith(f"{__file__}:{chore.__code__.co_firstlineno + 1} kept other writers waiting")
+    assert "UPDATE item SET name = ? || ?" in line
+    assert "4711" not in line
+
+
+def test_a_long_statement_for_which_nobody_waits_logs_nothing(site, warnings):
+    chore = site.run_slow(site.worker(), f"UPDATE item SET n = {SLOW}")
+    time.sleep(3 * scaled(TIMEOUT))  # the statement's length
+    site.finish.set()
+    chore.result()
+    assert not warnings()
