@@ -142,11 +142,16 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         configuration: Configuration = conn_params["configuration"]
         self.__dict__.setdefault("transaction_mode", configuration.transaction_mode)  # spares it another look
         usage = AliasUsage(self.alias, configuration.reads, configuration.node)
+        committed: Callable[[], None] = usage.committed
+        if self.compatibility == "postgresql":
+            from .postgresql.inverted.upkeep import waking  # noqa: PLC0415 - other aliases need none of it
+
+            committed = waking(committed, configuration.node, self.settings_dict)
         connection = dbapi.connect(
             configuration.node,
             timeout=configuration.node.timeout,
             reads=usage.freshness,
-            committed=usage.committed,
+            committed=committed,
             slow_statement=configuration.slow_statement,
         )
         connection.read_committed = configuration.read_committed

@@ -10,6 +10,7 @@ from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQ
 from sqlparse.exceptions import SQLParseError
 
 from .postgresql.marker import definitions
+from .sqlite.service_tables import INVERTED
 from .sqlite.tables import PREFIX as OWN_TABLES
 from .sqlite.text import outer_tokens
 
@@ -20,7 +21,9 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
     """Hides our tables from ``inspectdb``, ``flush`` and everything else that lists tables."""
 
     def get_table_list(self, cursor: Any) -> list[TableInfo]:
-        return [table for table in super().get_table_list(cursor) if not table.name.startswith(OWN_TABLES)]
+        return [
+            table for table in super().get_table_list(cursor) if not table.name.startswith((OWN_TABLES, INVERTED))
+        ]
 
     # Django reads a table's SQL with sqlparse, which refuses a long generated column, such as a search vector.
 

@@ -9,7 +9,6 @@ from typing import Any
 
 from django.db import OperationalError, transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteDatabaseSchemaEditor
 from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
 
@@ -18,6 +17,7 @@ from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 from .migrating.sequences import with_sequences
 from .migrating.undeclared import Undeclared, replacing_kept
+from .postgresql.inverted.editor import InvertedIndexEditor
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -35,7 +35,7 @@ WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 
 """Keeps the highest counter of a renamed table. A restore to before the renaming leaves one under the new name."""
 
 
-class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
+class DatabaseSchemaEditor(InvertedIndexEditor):
     """Django's SQLite schema editor for a database that others write to meanwhile.
 
     It remakes tables with ``PRAGMA foreign_keys = OFF``, which the driver sends along with the transaction, so that
@@ -84,6 +84,7 @@ class DatabaseSchemaEditor(SQLiteDatabaseSchemaEditor):
                 if exc_type is None:
                     self.run_deferred_sql()
                     self._check()
+                    self.update_inverted_indexes()
             except BaseException as error:
                 BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
                 raise

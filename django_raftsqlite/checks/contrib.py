@@ -83,19 +83,20 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
             for what, hint in _faults(part, configuration):
                 message = f"{model._meta.label}.{part.name} needs {what}, which {alias!r} does not support."
                 yield checks.Error(message, hint=hint, obj=model, id="raftsqlite.E033")
-        if names := [f"{model._meta.label}.{part.name}" for model, part in used if _is_empty_index(model, part)]:
+        if names := [f"{model._meta.label}.{part.name}" for model, part in used if _is_empty(model, part, alias)]:
             yield checks.Warning(
                 f"{alias}: SQLite has nothing like these indexes, so their queries read the whole table: "
                 f"{', '.join(names)}.",
-                hint="The answers are the same. docs/postgresql.md says up to which size that is fast enough.",
+                hint="The answers are the same. docs/postgresql.md says which indexes are served.",
                 id="raftsqlite.W054",
             )
 
 
-def _is_empty_index(model: Any, part: Any) -> bool:
+def _is_empty(model: Any, part: Any, alias: str) -> bool:
     from ..postgresql.container_schema import can_build  # noqa: PLC0415 - other aliases need none of it
+    from ..postgresql.inverted.declarations import is_served  # noqa: PLC0415
 
-    if not isinstance(part, Index):
+    if not isinstance(part, Index) or is_served(model, part, connections[alias]):
         return False
     names = {name for name, _ in part.fields_orders}
     fields = [field for field in model._meta.local_fields if {field.name, field.attname} & names]

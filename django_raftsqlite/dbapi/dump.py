@@ -16,6 +16,7 @@ import apsw
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
 from ..sqlite.free_space import best_place
+from ..sqlite.service_tables import INVERTED
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import statements
 
@@ -38,7 +39,10 @@ def dump(source: apsw.Connection) -> Iterator[str]:
 
 _LEADING_COMMENTS = re.compile(r"\A(?:--[^\n]*\n\s*)+")
 # Omit the node's internal tables, and the statements that the shell adds for loading over an existing database.
-_LEFT_OUT = re.compile(rf"PRAGMA page_size|DROP TABLE IF EXISTS|(?:CREATE TABLE|INSERT INTO) [\"\[`]?{PREFIX}")
+_LEFT_OUT = re.compile(
+    "PRAGMA page_size|DROP TABLE IF EXISTS|"
+    rf"(?:CREATE TABLE|CREATE TRIGGER|INSERT INTO) [\"\[`]?(?:{PREFIX}|{INVERTED})"
+)
 
 
 def backup(source: apsw.Connection, target: object, *, pages: int, progress: Any, name: str, sleep: float) -> None:

@@ -47,9 +47,9 @@ def dump(connection: SQLiteConnection, names: Collection[str] = ()) -> Iterator[
                 yield from _rows(connection, name, rowids=not without_rowid)
     yield from _sqlites_rows(connection, [table[0] for table in tables])
     if not names:
-        others = "SELECT tbl_name, sql FROM sqlite_schema WHERE type IN ('index', 'trigger', 'view') AND sql NOT NULL"
-        for name, sql in connection.execute(others):
-            if not str(name).startswith(OURS):
+        others = "SELECT name, tbl_name, sql FROM sqlite_schema WHERE type != 'table' AND sql NOT NULL"
+        for name, table, sql in connection.execute(others):
+            if not str(name).startswith(OURS) and not str(table).startswith(OURS):
                 yield f"{sql};\n"
     yield "COMMIT;\n"
 

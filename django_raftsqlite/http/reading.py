@@ -24,7 +24,7 @@ from .workers import Allowed, in_worker
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
 _LISTED = dict.fromkeys(("sqlite_master", "sqlite_schema"), quoted(LISTED))
 _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.sqlite_schema WHERE " + " AND ".join(
-    f"tbl_name NOT GLOB '{prefix}*'" for prefix in OURS
+    f"tbl_name NOT GLOB '{prefix}*' AND name NOT GLOB '{prefix}*'" for prefix in OURS
 )
 """Hides the package's own tables from the list of tables, because many tools query every table that they find."""
 

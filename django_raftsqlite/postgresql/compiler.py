@@ -30,6 +30,7 @@ from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
+from .inverted.narrowing import Narrowing
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
@@ -38,7 +39,7 @@ _Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 
 
-class Translating(django_compiler.SQLCompiler):
+class Translating(Narrowing):
     """The part that all compilers share."""
 
     query: Any
@@ -59,7 +60,7 @@ class Translating(django_compiler.SQLCompiler):
         if type(node) is Col:
             return super().compile(node)  # by far the most frequent node
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
-            node = with_index_terms(node, self)
+            node = with_index_terms(self.narrowed(node), self)
         own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)
         if translations and not is_customized(node):

@@ -26,6 +26,7 @@ class Post(models.Model):
 
     class Meta:
         indexes = [indexes.GinIndex(fields=["tags"], name="by_tag"), indexes.HashIndex("title", name="hashed")]
+        indexes += [indexes.SpGistIndex(fields=["title"], opclasses=["text_ops"], name="radix")]
 """
 REFUSED = """
 class Period(fields.DateRangeField):
@@ -80,7 +81,7 @@ def test_what_cannot_work_is_refused_by_name_and_is_only_a_warning_without_the_s
         ("guest", "german"),
         ("apart", "ExclusionConstraint"),
     ]
-    assert found["W054"].endswith(": shop.Post.by_tag.")
+    assert found["W054"].endswith(": shop.Post.radix.")
     project.use("off")
     found = messages(project)
     assert set(found) == {"W053"}

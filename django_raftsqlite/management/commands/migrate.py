@@ -15,6 +15,7 @@ from django.core.management.base import CommandError
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
 
+from ...backups.progress import Progress
 from ...common.clock import monotonic
 from ...configuration import TEST
 from ...consistency import reads
@@ -107,6 +108,7 @@ class Command(Overridden):
             with self._transaction:
                 output = super().handle(*args, **options)
             if self._no_leader is None:
+                self._build_indexes(verbose=verbose)
                 self._analyze(verbose=verbose)
         return output
 
@@ -167,6 +169,12 @@ class Command(Overridden):
         with connection.constraint_checks_disabled(), block:
             connection.connection.keep_turn()
             yield
+
+    def _build_indexes(self, *, verbose: bool) -> None:
+        if self._connection.compatibility == "postgresql":
+            from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
+
+            finish_builds(self._connection, Progress(self._say if verbose else None))
 
     def _analyze(self, *, verbose: bool) -> None:
         try:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 
 from django.apps import apps
-from django.db import Error, router
+from django.db import Error, connections, router
 from django.db.models import Count, Q
 from django.utils import timezone
 
@@ -32,6 +33,11 @@ def unattended(alias: str, status: NodeStatus) -> Iterator[Finding]:
             yield Finding(f'On this machine, the child "{name}" of raft serve keeps dying. It {how}', grave=True)
     if status.get("ready"):
         yield from map(Finding, mismatches(alias))
+    if getattr(connections[alias], "compatibility", None) == "postgresql" and status.get("ready"):
+        from ...postgresql.inverted.commands import findings  # noqa: PLC0415 - other aliases need none of it
+
+        with suppress(Error):  # other findings name the node's troubles
+            yield from map(Finding, findings(connections[alias]))
     if apps.is_installed("django_tasks_db") and has_leader(status) and status.get("ready"):
         try:
             waiting = _waiting_tasks(alias, status)

@@ -9,6 +9,7 @@ from django.db import Error, connections
 
 from ...consistency import reads
 from ..arguments import Verbs, add_database
+from ..backup.backups import progress_for
 from ..context import Context
 
 
@@ -24,6 +25,7 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Rewrite the values, change the schema, and check both."""
+    from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415
     from ...postgresql.switching import switch  # noqa: PLC0415 - other verbs need no translations
 
     context.check_database()
@@ -36,4 +38,5 @@ def run(context: Context) -> None:
     if faults:
         advice = f"Correct this, and run again: manage.py raft compatibility --database {context.alias}"
         raise CommandError("\n".join(["the switch is not complete:", *faults, advice]))
+    finish_builds(connection, progress_for(context))
     context.inform(f'done: {context.alias} agrees with "compatibility": "{connection.compatibility}".')

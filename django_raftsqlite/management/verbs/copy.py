@@ -67,6 +67,11 @@ def run(context: Context) -> None:
         raise CommandError(f"the copy failed, and can be run again: {error}") from error
     for note in (each for each in copy.notes if each not in told):
         context.command.stderr.write(note)
+    if getattr(new, "compatibility", None) == "postgresql":
+        from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
+
+        with _own_connection(target.alias) as connection:
+            finish_builds(connection, progress_for(target))
     context.inform(f"done: {copy.rows:,} rows of {len(copy.written)} tables were copied and compared.")
 
 

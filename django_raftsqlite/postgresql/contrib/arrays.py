@@ -26,7 +26,7 @@ _MOST_TESTS = 32
 _INDEXED = {"float": "CAST({} AS REAL)", "numeric": "CAST({} AS NUMERIC)", "binary": "unhex({})"}
 
 
-def _constant(node: Any, compiler: Any) -> str | None:
+def constant(node: Any, compiler: Any) -> str | None:
     """Return the stored text of a lookup's right side, or None if that side has more than Python values."""
     field, rhs = field_of(node.lhs), node.rhs
     if is_constructor(rhs):
@@ -48,7 +48,7 @@ def _occurs(column: Sql, value: Any, field: Any) -> Sql | None:
 
 @translates(array.ArrayExact, array.ArrayContains, array.ArrayContainedBy, array.ArrayOverlap)
 def _lookup(node: Any, compiler: Any) -> Sql:
-    field, text, lhs = field_of(node.lhs), _constant(node, compiler), compiler.compile(node.lhs)
+    field, text, lhs = field_of(node.lhs), constant(node, compiler), compiler.compile(node.lhs)
     rhs = array_operand(node.rhs, field, compiler) if text is None else parameter(text)
     if node.lookup_name == "exact":
         return fill("{0} = {1}", lhs, rhs)

@@ -65,8 +65,8 @@ def _headline(node: Any, compiler: Any) -> Sql:
     return call("pg1_ts_headline", configured(next(iter(config), None), compiler), *parts)
 
 
-@translates(search.SearchVectorExact)
-def _match(node: Any, compiler: Any) -> Sql:
+def match_operands(node: Any, compiler: Any) -> tuple[Any, Sql]:
+    """Return the expression of a match's vector, and the SQL of its query."""
     lhs, rhs = node.lhs, node.rhs
     if isinstance(node, lookups.SearchLookup) and not isinstance(lhs.output_field, search.SearchVectorField):
         lhs = search.SearchVector(lhs, config=getattr(rhs, "config", None)).resolve_expression(compiler.query)
@@ -74,7 +74,13 @@ def _match(node: Any, compiler: Any) -> Sql:
         rhs = search.SearchQuery(rhs, config=getattr(lhs, "config", None))
     if node.bilateral_transforms:
         rhs = node.apply_bilateral_transforms(rhs)
-    vector, query = cast(lhs, compiler, "tsvector"), compiler.compile(rhs.resolve_expression(compiler.query))
+    return lhs, compiler.compile(rhs.resolve_expression(compiler.query))
+
+
+@translates(search.SearchVectorExact)
+def _match(node: Any, compiler: Any) -> Sql:
+    lhs, query = match_operands(node, compiler)
+    vector = cast(lhs, compiler, "tsvector")
     sql = call("pg1_ts_match", vector, query)
     if not isinstance(lhs, Col) or not (text := constant(query)):
         return sql

@@ -20,6 +20,7 @@ import apsw
 from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import Connection
+from ..service_tables import INVERTED
 from ..tables import load_definitions, read_protocol
 from ..text import DML, Token, masked, tokens
 from .classify import Classified, may_count
@@ -175,7 +176,8 @@ def _read(connection: Connection, known: _References) -> Schema:
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
     direct = _ALLOWED_NAMES - connection.registry.foreign
-    stored: Any = connection.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL").fetchall()
+    query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '{INVERTED}*'"
+    stored: Any = connection.execute(query).fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()
     counting = False

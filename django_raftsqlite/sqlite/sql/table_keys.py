@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..entry import Row, SQLiteValue, pack
-from ..service_tables import NAMED_BY_UNIQUE_KEY
+from ..service_tables import INVERTED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 
 
@@ -101,7 +101,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         return connection.execute(sql, (name,)).fetchall()
 
     kinds = query("SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'")
-    if not kinds or table.startswith(("sqlite_", "_raftsqlite_")):
+    if not kinds or table.startswith(("sqlite_", "_raftsqlite_", INVERTED)):
         return None
     definitions = query("SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE")
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
@@ -136,7 +136,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         automatic,
         reservable="AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words),
         has_rowid=not kinds[0][0],
-        has_triggers="TRIGGER" in sql_of,
+        has_triggers=any(kind == "trigger" and not name.startswith(INVERTED) for kind, name, _ in definitions),
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
     )
 

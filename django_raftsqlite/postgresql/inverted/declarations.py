@@ -1,0 +1,119 @@
+"""The terms of a model's GinIndex or GistIndex that an inverted index can serve."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import lru_cache
+from itertools import zip_longest
+from typing import Any, Final
+
+import apsw
+from django.core.exceptions import FieldDoesNotExist, FieldError
+from django.db import Error, models
+from django.db.models.expressions import Col
+from django.db.models.functions import Cast, Collate, Lower, Upper
+from django.db.models.indexes import IndexExpression
+from django.db.models.sql import Query
+
+from ...common.unhooked import UnhookedConnection
+from ...sqlite.determinism.functions import register
+from ...sqlite.text import located_tokens
+from .. import functions
+from ..containers import field_of, is_container
+from ..expressions.search import search_type
+from ..expressions.types import type_of, type_of_field
+from .catalog import STUB_MARK, Term
+
+METHODS: Final = ("gin", "gist")
+_PRIMARY_KEYS: Final = frozenset(("integer", "text", "uuid", "date", "datetime", "inet"))
+"""The kinds of primary key whose stored values a list in JSON holds exactly."""
+
+
+def columns_of(node: Any) -> list[Any]:
+    """Return the references to columns in a resolved expression."""
+    return [each for each in node.flatten() if isinstance(each, Col)]
+
+
+def term_of(kind: str, node: Any, connection: Any) -> Term:
+    """Return the term for a resolved expression. An index serves a search if both have the same term."""
+    while kind == "trigrams" and _keeps_trigrams(node):
+        node = node.source_expressions[0]
+    if type(node) is Col:
+        return Term(kind, '"0"', (str(node.target.column),))
+    references = columns_of(node)
+    columns = tuple(dict.fromkeys(each.target.column for each in references))
+    compiler = Query(references[0].target.model, alias_cols=False).get_compiler(connection=connection)
+    sql, params = compiler.compile(node.relabeled_clone({each.alias: None for each in references}))
+    sql %= tuple(map(connection.schema_editor().quote_value, params))
+    for start, token in reversed(list(located_tokens(sql))):
+        if token.kind == "quoted" and token.name in columns:
+            sql = f'{sql[:start]}"{columns.index(token.name)}"{sql[start + len(token.text) :]}'
+    return Term(kind, sql, columns)
+
+
+def _keeps_trigrams(node: Any) -> bool:
+    if type(node) is Cast:
+        is_neutral = type(node.output_field) is models.TextField and not node.extra
+    else:
+        is_neutral = type(node) in {Upper, Lower} and not node.extra
+    return is_neutral and type_of(node.source_expressions[0]).kind == "text"
+
+
+def terms_of(model: Any, options: dict[str, Any], connection: Any) -> list[Term]:
+    """Return the terms that can be served, given the arguments of a schema editor's ``_create_index_sql()``."""
+    found = []
+    for node, opclass in _operands(options) if type_of_field(model._meta.pk).kind in _PRIMARY_KEYS else ():
+        fields = [each.target for each in columns_of(node)]
+        # A virtual column changes without a write, when a function or the stemmer does.
+        if fields and all(getattr(each, "db_persist", True) for each in fields) and (kind := _kind(node, opclass)):
+            with suppress(Error, FieldError):  # such as an unknown configuration, which each search reports
+                found.append(term_of(kind, node, connection))
+    return list(filter(_is_immutable, found))
+
+
+def _operands(options: dict[str, Any]) -> Iterator[tuple[Any, str]]:
+    """Yield each indexed column or expression, with its operator class."""
+    for field, opclass in zip_longest(options.get("fields") or (), options.get("opclasses") or (), fillvalue=""):
+        yield Col(None, field), opclass  # type: ignore[arg-type]
+    for wrapped in options["expressions"].get_source_expressions() if options.get("expressions") else ():
+        node, opclass = wrapped, ""
+        while _is_wrapper(node):
+            opclass = getattr(node, "extra", {}).get("name", opclass)
+            node = node.get_source_expressions()[0]
+        yield node, opclass
+
+
+def _is_wrapper(node: Any) -> bool:
+    is_parentheses = type(node) is models.Func and node.extra == {"template": "(%(expressions)s)"}
+    is_opclass = getattr(node, "template", None) == "%(expressions)s %(name)s"
+    return is_parentheses or is_opclass or isinstance(node, IndexExpression | models.OrderBy | Collate)
+
+
+def _kind(node: Any, opclass: str) -> str | None:
+    if "_trgm_ops" in opclass:
+        return "trigrams" if type_of(node).kind == "text" else None
+    if search_type(field_of(node)) == "tsvector":
+        return "lexemes"
+    return "members" if is_container(field_of(node)) else None
+
+
+@lru_cache(maxsize=256)
+def _is_immutable(term: Term) -> bool:
+    """Return whether SQLite could index a term without the project's functions, whose meaning may change."""
+    columns = ", ".join(f'"{place}"' for place in range(len(term.columns)))
+    with closing(UnhookedConnection(":memory:")) as connection:
+        register(connection, [functions.register])
+        try:
+            connection.execute(f"CREATE TABLE t({columns}); CREATE INDEX i ON t(({term.template}))")
+        except apsw.SQLError:
+            return False
+    return True
+
+
+def is_served(model: Any, index: Any, connection: Any) -> bool:
+    """Return whether a model's index becomes an inverted index."""
+    try:
+        return index.suffix in METHODS and STUB_MARK in str(index.create_sql(model, connection.schema_editor()))
+    except (FieldDoesNotExist, FieldError, ValueError):  # Django reports a faulty index
+        return False

@@ -1,0 +1,458 @@
+"""A GinIndex makes searches read few rows, never changes an answer, and stays out of the writers' way."""
+
+from __future__ import annotations
+
+import os
+import random
+import subprocess
+import sys
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import apsw
+import pytest
+from django.contrib.postgres.fields import ArrayField
+from django.contrib.postgres.indexes import GinIndex, OpClass
+from django.contrib.postgres.search import SearchQuery, SearchVector
+from django.db import connection, migrations, models, transaction
+from django.db.migrations.state import ModelState, ProjectState
+from django.db.models import Count, Exists, F, OuterRef, Q, Value
+from django.db.models.functions import Coalesce
+from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
+
+from django_raftsqlite.backups.progress import SILENT, Progress
+from django_raftsqlite.backups.restoring import from_file
+from django_raftsqlite.common.protocols import INVERTED_INDEXES_SINCE, NEWEST
+from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.gateway import Gateway
+from django_raftsqlite.http.dumps import dump
+from django_raftsqlite.postgresql.functions import unicode
+from django_raftsqlite.postgresql.inverted import catalog, commands, filing, keys, narrowing, upkeep
+from django_raftsqlite.postgresql.inverted.declarations import is_served
+from django_raftsqlite.sqlite.service_tables import INVERTED
+from tests.process.cluster import wait_until
+from tests.support.deadlines import scaled
+from tests.support.ports import free_ports
+from tests.support.seeds import SOAK, choose_seed
+
+from .databases import as_default
+from .indexed import SMALL, History, compare, create, document_model, model_with, run
+from .test_replication import ROOT, SETTINGS
+from .test_upgrade import node_that_speaks
+
+STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "100"))
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway]:
+    """A standalone node as the default database, without the upkeep's thread."""
+    monkeypatch.setattr(upkeep, "in_tests", lambda: True)
+    with (
+        override_settings(DATABASE_ROUTERS=[]),
+        modify_settings(INSTALLED_APPS={"append": ["django.contrib.postgres"]}),
+        node_that_speaks(NEWEST, tmp_path),
+    ):
+        yield Gateway.behind(connection)
+
+
+def build() -> None:
+    commands.finish_builds(connection, SILENT)
+
+
+def created(model: Any, rows: Any = ()) -> Any:
+    with connection.schema_editor() as editor:
+        editor.create_model(model)
+    model.objects.bulk_create(model(**row) for row in rows)
+    build()
+    return model.objects
+
+
+def post_model(**others: Any) -> Any:
+    fields = {"tags": ArrayField(models.TextField()), "author": models.IntegerField(db_index=True, default=0)}
+    return model_with("Post", fields | others, GinIndex(fields=["tags"], name="by_tag"))
+
+
+@pytest.fixture
+def posts(node: Gateway) -> Any:
+    return created(post_model(), ({"tags": [f"t{n}", f"m{n % 8}", "all"], "author": n // 9} for n in range(1, 2001)))
+
+
+def uses_index(query: Any) -> bool:
+    with CaptureQueriesContext(connection) as queries:
+        query() if callable(query) else list(query.all())
+    return catalog.ENTRIES in queries[-1]["sql"]
+
+
+def tagged(rows: Any, tag: str) -> list[Any]:
+    return compare(rows, Q(tags__contains=[tag]))
+
+
+# ---- answers
+
+
+def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, steps: int = STEPS) -> History:
+    for limit in SMALL:
+        monkeypatch.setattr(*limit)
+    history = History(choose_seed(), document_model(primary_key(primary_key=True)), folder)
+    create(history)
+    for _ in range(steps):
+        history.step()
+    return history
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("key", [models.IntegerField, models.TextField])
+def test_an_index_never_changes_an_answer(node: Gateway, key: Any, tmp_path: Path, monkeypatch: Any) -> None:
+    seen = run_history(key, tmp_path, monkeypatch).seen
+    print(seen)
+    assert min(seen["narrowed"], seen["found"]) > STEPS
+    assert all(seen[each] for each in ("transact", "migrate", "restore", "given up", "rebuilding"))
+
+
+MUTATIONS = {
+    "pending rows are not searched": (narrowing, "PENDING", f"(SELECT * FROM {catalog.PENDING} WHERE 0)"),
+    "stamps are not compared": (filing, "_SETTLE", filing._SETTLE.rpartition("\n")[0]),
+    "triggers are not checked": (narrowing, "HAS_TRIGGERS", "? != ?"),
+}
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS)
+def test_a_history_fails_if(node: Gateway, mutation: str, tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr(*MUTATIONS[mutation])
+    with pytest.raises(AssertionError, match="changes the answer"):
+        run_history(models.IntegerField, tmp_path, monkeypatch, 1000)
+
+
+@pytest.mark.timeout(1800)
+def test_an_index_changes_no_answer_on_three_members_that_are_killed(tmp_path: Path) -> None:
+    peers, chance = [f"127.0.0.1:{port}" for port in free_ports(3)], random.Random(choose_seed())
+    logs = [tmp_path / f"{member}.log" for member in range(3)]
+
+    def start(member: int) -> subprocess.Popen[bytes]:
+        options = {"node": peers[member], "peers": peers, "secret": "s" * 32, "compatibility": "postgresql"}
+        settings = SETTINGS % (str(tmp_path / f"{member}.sqlite3"), options, ["django.contrib.postgres"])
+        (tmp_path / f"member{member}.py").write_text(settings)
+        code = f"from tests.queries.indexed import *; run_member({chance.getrandbits(32)}, {str(tmp_path)!r})"
+        words = [sys.executable, "-m", "django", "shell", "-v0", "-c", code, "--settings", f"member{member}"]
+        environment = {**os.environ, "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
+        with logs[member].open("a") as log:
+            process = stack.enter_context(subprocess.Popen(words, env=environment, stdout=log, stderr=log))
+        stack.callback(process.kill)
+        return process
+
+    def searches() -> list[int]:
+        texts = [log.read_text() for log in logs]
+        for process, text in zip(members, texts, strict=True):
+            assert process.poll() is None, text[-5000:]
+            assert "suspect" not in text and "not kept up" not in text, text[-5000:]
+        return [text.count("narrowed") for text in texts]
+
+    def await_searches() -> None:
+        before = searches()
+        wait_until("all members use indexes", lambda: min(map(int.__sub__, searches(), before)) >= 4, 90)
+
+    with ExitStack() as stack:
+        members = [start(member) for member in range(3)]
+        for kill in range(STEPS // 50):
+            await_searches()
+            members[kill % 3].kill()
+            members[kill % 3].wait()
+            members[kill % 3] = start(kill % 3)
+        await_searches()
+
+
+@pytest.mark.parametrize("between", ["another upkeep", "a restore"])
+def test_a_stamp_that_recurs_settles_no_row(node: Gateway, posts: Any, between: str, tmp_path: Path) -> None:
+    def disturb() -> None:
+        if between == "a restore":
+            restore(node, tmp_path / "backup")
+        else:
+            build()
+        posts.filter(pk=1).update(tags=["newest"])
+
+    node.copy_to(tmp_path / "backup")
+    posts.filter(pk__lte=100).update(tags=["newer"])
+    with pytest.raises(TransactionConflict):
+        filing.Filer(node, 30, before_write=disturb).step(catalog.stored(run)[0].definition)
+    assert tagged(posts, "newest") == [1]
+
+
+def restore(node: Gateway, path: Path) -> None:
+    with from_file(node.config, path) as ready:
+        ready.restore()
+
+
+@pytest.mark.parametrize("backup", ["no index", "an unbuilt index"])
+def test_a_search_survives_a_restore_after_its_planning(node: Gateway, backup: str, tmp_path: Path) -> None:
+    rows = created(model_with("Post", {"tags": ArrayField(models.TextField())}), ({"tags": [n]} for n in range(50)))
+    node.copy_to(tmp_path / "no index")
+    with connection.schema_editor() as editor:
+        editor.add_index(rows.model, GinIndex(fields=["tags"], name="late"))
+    node.copy_to(tmp_path / "an unbuilt index")
+    build()
+
+    def restoring(execute: Callable[..., Any], sql: str, *others: Any) -> Any:
+        if catalog.ENTRIES in sql:
+            restore(node, tmp_path / backup)
+        return execute(sql, *others)
+
+    with connection.execute_wrapper(restoring):
+        assert tagged(rows, "7") == [8]
+    assert not uses_index(rows.filter(tags__contains=["7"]))
+
+
+def test_no_case_of_a_character_has_other_trigrams() -> None:
+    for character in map(chr, {*unicode.lower_mapping(), *unicode.upper_mapping()}):
+        own = keys.keys_of("trigrams", character)
+        assert own == keys.keys_of("trigrams", unicode.lower(character))
+        assert own == keys.keys_of("trigrams", unicode.upper(character))
+        assert own == set(map(keys.folded, keys._split(character)))
+
+
+def test_the_keys_change_only_with_their_version() -> None:
+    assert catalog.KEYS_VERSION == "1"
+    assert keys.keys_of("lexemes", "'a b':1 'it''s'") == {"a b", "it's"}
+    assert keys.keys_of("trigrams", "é-1") == {"  É", " É ", "  1", " 1 "}
+    assert sorted(keys.keys_of("members", '{"a":[1,{"b":null}]}')) == ["11840b8f", "22000d43", "cd920df0"]
+
+
+def test_an_index_with_another_version_of_keys_is_built_anew(posts: Any) -> None:
+    run(f"UPDATE {catalog.INDEXES} SET version = '0'")
+    run(f"DELETE FROM {catalog.ENTRIES}")
+    assert tagged(posts, "t7") == [7]
+    build()
+    assert run(f"SELECT pks FROM {catalog.ENTRIES} WHERE key = ?", *keys.keys_of("members", '"t7"')) == [("[7]",)]
+
+
+def test_joins_subqueries_and_writes_use_an_index(node: Gateway) -> None:
+    name = Coalesce("name", Value("nobody"), output_field=models.TextField())
+    fields = {"id": models.UUIDField(primary_key=True, default=uuid.uuid4), "name": models.TextField()}
+    indexes = (GinIndex(OpClass(each, "gin_trgm_ops"), name=f"i{n}") for n, each in enumerate([F("name"), name]))
+    authors = created(model_with("Author", fields, *indexes), ({"name": f"<{n}>"} for n in range(200)))
+    author = models.ForeignKey(authors.model, models.DO_NOTHING, null=True)
+    books = created(model_with("Book", {"author": author}, apps=authors.model._meta.apps), [{}])
+    found = authors.filter(name__contains="<17>")
+    books.create(author=found.get())
+    shown = books.alias(shown=Coalesce("author__name", Value("nobody"), output_field=models.TextField()))
+    for query, expected in (
+        (books.filter(author__name__contains="<17>"), [2]),
+        (books.filter(Q(author__name__contains="<17>") | Q(pk=1)), [1, 2]),
+        (books.filter(author__in=found), [2]),
+        (books.filter(~Exists(found.filter(pk=OuterRef("author")))), [1]),
+        (shown.filter(shown__contains="nobody"), [1]),
+    ):
+        assert uses_index(query)
+        assert sorted(book.pk for book in query) == expected
+    assert INVERTED not in str(found.query)
+    assert uses_index(lambda: found.annotate(n=Count("name")).distinct().count())
+    with transaction.atomic():
+        assert uses_index(found.select_for_update())
+        assert books.filter(author__in=found.select_for_update()).count() == 1
+    assert uses_index(lambda: found.update(name="<17> again"))
+    assert found.get().name == "<17> again"
+
+
+def test_a_value_that_cannot_be_read_is_always_a_candidate(node: Gateway) -> None:
+    index = GinIndex(fields=["name"], opclasses=["gin_trgm_ops"], name="one")
+    rows = created(model_with("Row", {"name": models.TextField()}, index))
+    rows.bulk_create(rows.model(name=n) for n in range(200))
+    run("UPDATE indexed_row SET name = 'needle' || CAST(x'ff' AS TEXT) WHERE id = 77")
+    build()
+    assert uses_index(rows.filter(name__contains="needle").count)
+    assert compare(rows, Q(name__contains="needle")) == [77]
+
+
+# ---- plans
+
+
+def test_each_kind_of_search_reads_only_its_candidates(node: Gateway) -> None:
+    def values(n: int) -> dict[str, Any]:
+        word = "needle" if n == 7 else f"hay{n}"
+        return {"title": f"a {word}", "tags": [word, "x"], "data": {word: {"n": n}}, "vector": word}
+
+    rows = created(document_model(models.AutoField(primary_key=True)), map(values, range(1, 1001)))
+    query = SearchQuery("need:* & !hay", search_type="raw", config="english")
+    lookups = {
+        **dict.fromkeys(("vector", "made", "title__search", "computed"), query),
+        **dict.fromkeys(("tags__overlap", "data__has_keys", "data__has_any_keys"), ("needle",)),
+        **dict.fromkeys(("title__contains", "title__icontains", "data__has_key"), "needle"),
+        **{f"title__trigram_{kind}similar": "needles" for kind in ("", "word_", "strict_word_")},
+        "tags__contains": ["x", "needle"],
+        "data__contains": {"needle": {"n": 7.0}},
+    }
+    for lookup in lookups.items():
+        with CaptureQueriesContext(connection) as queries:
+            assert rows.alias(computed=SearchVector("title", config="english")).get(Q(lookup)).pk == 7
+        with node.reading() as reader, ExitStack() as stack:
+            stack.callback(reader.set_progress_handler, None, id=node)
+            reader.set_progress_handler(lambda: True, 1500, id=node)  # a scan takes several steps for each row
+            assert reader.execute(queries[0]["sql"]).fetchall(), lookup
+
+
+def test_an_index_is_skipped_where_it_would_slow_a_query(posts: Any) -> None:
+    eighth = posts.filter(tags__contains=["m1"])
+    assert uses_index(eighth)
+    assert uses_index(eighth.filter(author__gt=5))
+    for query in (eighth.filter(pk=9), eighth.filter(author=5), posts.filter(tags__contains=["all"])):
+        assert not uses_index(query)
+    assert not uses_index(posts.filter(tags__contains=[]))
+    assert not uses_index(posts.exclude(tags__contains=["t1"]))
+
+
+def test_only_immutable_terms_of_a_simple_primary_key_are_served(node: Gateway) -> None:
+    model = post_model()
+    assert is_served(model, GinIndex(fields=["author", "tags"], name="one"), connection)
+    own = models.Func("tags", function="array_to_string", output_field=models.TextField())
+    assert not is_served(model, GinIndex(OpClass(own, "gin_trgm_ops"), name="one"), connection)
+    composite = post_model(pk=models.CompositePrimaryKey("author", "n"), n=models.IntegerField())
+    assert not is_served(composite, composite._meta.indexes[0], connection)
+
+
+# ---- writers
+
+
+def test_a_write_needs_no_trial(posts: Any) -> None:
+    driver = connection.connection
+    assert driver.batchable_statement("UPDATE indexed_post SET tags = '[]' WHERE id = 1", (), driver.schema())
+
+
+@pytest.mark.parametrize("count", [150, 1500])
+def test_a_transaction_and_the_upkeep_neither_wait_nor_conflict(node: Gateway, posts: Any, count: int) -> None:
+    def elsewhere(other: Any) -> None:
+        with as_default(other), closing(other):
+            build()
+            if count < 1000:  # otherwise the table is locked
+                posts.create(tags=["old"], author=-1)
+
+    posts.filter(pk__lte=count).update(tags=["old"], author=-1)
+    other = connection.copy()
+    other.inc_thread_sharing()
+    with ThreadPoolExecutor() as pool, transaction.atomic():
+        posts.filter(author=-1).update(tags=["new"])
+        pool.submit(elsewhere, other).result(scaled(30))
+        assert len(tagged(posts, "new")) == count
+    assert len(tagged(posts, "new")) == count
+
+
+# ---- migrations and copies
+
+
+def migrate(model: Any, *operations: Any) -> Any:
+    state, migration = ProjectState(), migrations.Migration("name", "indexed")
+    state.add_model(ModelState.from_model(model))
+    migration.operations = list(operations)
+    with connection.schema_editor() as editor:
+        return migration.apply(state, editor).apps.get_model("indexed", "Post").objects
+
+
+def test_migrations_stay_in_place_and_keep_the_entries(posts: Any) -> None:
+    (before,) = catalog.stored(run)
+    added = migrations.AddField("Post", "draft", models.BooleanField(default=False))
+    migrate(posts.model, added, migrations.RenameIndex("Post", "renamed", "by_tag"))
+    (after,) = catalog.stored(run)
+    assert (after.name, after.serving, after.pending(run)) == ("renamed", before.serving, 0)
+
+
+def test_an_index_follows_its_table_and_column(posts: Any) -> None:
+    column = migrations.AlterField("Post", "tags", ArrayField(models.TextField(), db_column="it's"))
+    rows = migrate(posts.model, column, migrations.AlterModelTable("Post", "Moved here"))
+    build()
+    assert uses_index(rows.filter(tags__contains=["t7"]))
+    assert tagged(rows, "t7") == [7]
+
+
+@pytest.mark.parametrize(
+    "operations",
+    [
+        [migrations.RemoveIndex("Post", "by_tag"), migrations.RemoveField("Post", "tags")],
+        [migrations.RunSQL("ALTER TABLE indexed_post DROP tags;")],
+    ],
+)
+def test_an_index_goes_with_its_column(posts: Any, operations: list[Any]) -> None:
+    migrate(posts.model, *operations)
+    build()
+    assert not run("SELECT 1 FROM sqlite_schema WHERE type = 'trigger'")
+    assert not any(run(f"SELECT 1 FROM {table}") for table in catalog.TABLES)
+
+
+def test_no_migration_builds_an_index_that_an_earlier_release_left_empty(posts: Any) -> None:
+    old = migrations.RunSQL("DROP INDEX by_tag; CREATE INDEX by_tag ON indexed_post ((0)) WHERE 0")
+    rebuild = migrations.AddField("Post", "code", models.IntegerField(unique=True, null=True))
+    migrate(posts.model, old, rebuild, migrations.RenameIndex("Post", "renamed", "by_tag"))
+    build()
+    assert not catalog.stored(run)
+
+
+def test_an_index_stays_empty_until_all_members_are_upgraded(tmp_path: Path) -> None:
+    said: list[str] = []
+    with node_that_speaks(INVERTED_INDEXES_SINCE - 1, tmp_path):
+        rows = created(post_model(), ({"tags": [n]} for n in range(50)))
+        commands.finish_builds(connection, Progress(said.append))
+        assert "by_tag stays empty" in said[0]
+        assert not run("SELECT 1 FROM sqlite_schema WHERE instr(sql, ?)", INVERTED)
+    with node_that_speaks(INVERTED_INDEXES_SINCE, tmp_path):
+        wait_until("the upgrade", lambda: commands.is_supported(connection), 30)
+        build()
+        assert uses_index(rows.filter(tags__contains=["7"]))
+
+
+def test_a_dump_has_neither_the_tables_nor_the_triggers(node: Gateway, posts: Any) -> None:
+    assert INVERTED not in str(connection.introspection.table_names())
+    with node.reading() as reader:
+        scripts = "".join(dump(reader)), "\n".join(connection.connection.iterdump())
+    for script in scripts:
+        assert INVERTED not in script
+        with closing(apsw.Connection(":memory:")) as plain:
+            plain.execute(f"{script}; UPDATE indexed_post SET tags = '[]'").fetchall()
+
+
+# ---- upkeep
+
+
+def test_a_build_continues_where_it_was_stopped(node: Gateway, posts: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(filing, "BATCH_ROWS", 1500)
+    monkeypatch.setattr(commands, "FAR_BEHIND", 1500)
+    monkeypatch.setattr(commands, "apps", posts.model._meta.apps)
+    monkeypatch.setattr(commands.apps, "get_models", lambda: [posts.model])
+    posts.update(tags=["new"])
+    assert "by_tag is 2,000 rows behind" in next(commands.findings(connection))
+    filing.Filer(node, 30).step(catalog.stored(run)[0].definition)
+    assert "by_tag is not built" in next(commands.findings(connection))
+    said: list[str] = []
+    commands.finish_builds(connection, Progress(said.append))
+    assert said == ["building the index by_tag: 500 rows"]
+    assert not list(commands.findings(connection))
+
+
+def test_under_endless_updates_an_index_stays_within_three_times_its_size(node: Gateway, posts: Any) -> None:
+    def measure() -> None:
+        sizes.extend(run("SELECT sum(pgsize) FROM dbstat WHERE name GLOB ?", f"{INVERTED}*")[0])
+
+    sizes: list[int] = []
+    filer, (index,) = filing.Filer(node, 30, before_write=measure), catalog.stored(run)
+    measure()
+    for turn in range(40):
+        tags = "json_array(?1 || '-' || id, 'm' || (id % 8), 'all')"
+        run(f"UPDATE indexed_post SET tags = {tags} WHERE id % 10 = ?1 % 10", turn)
+        while filer.sweep() or filer.step(index.definition) is not None:
+            pass
+    assert max(sizes) <= 3 * sizes[0]
+
+
+@pytest.mark.parametrize("cause", ["a write", "a search"])
+def test_the_upkeep_begins_by_itself_and_ends_when_idle(posts: Any, cause: str, monkeypatch: Any) -> None:
+    def is_running() -> bool:
+        return any(thread.name == "raftsqlite-indexes" for thread in threading.enumerate())
+
+    posts.filter(pk__lte=150).update(tags=["new"])
+    assert not is_running()
+    monkeypatch.setattr(upkeep, "in_tests", lambda: False)
+    monkeypatch.setattr(upkeep, "DELAY_SECONDS", 0.01)
+    posts.create(tags=[]) if cause == "a write" else tagged(posts, "new")
+    wait_until("the thread has ended", lambda: not is_running(), 30)
+    assert catalog.stored(run)[0].pending(run) == 0
