@@ -69,7 +69,6 @@ class Applying(StateMachine):
         super().open()
         if self.machine.simulation.scenario.small_cache:  # With a tiny cache, SQLite spills every transaction.
             self._connection.pragma("cache_size", 2)
-            self._connection.pragma("cache_spill", 2)
         begin, commit = self._runner.begin, self._runner.commit
 
         def begun(state: Any) -> None:

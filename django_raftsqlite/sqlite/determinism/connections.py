@@ -69,8 +69,9 @@ class Connection(UnhookedConnection):
                 logger.warning("a database connection was closed with an error: %s", error)
 
 
-SPILL_KIB = 16_000
-"""The changed pages that a writer keeps in memory. With fewer, a bulk write rewrites an index page for each row."""
+WRITER_CACHE_KIB = 16_000
+"""The page cache of a writer. With SQLite's default, a bulk write reads and rewrites an index page for each row."""
+_KEPT_CACHE_BYTES = 4_000_000
 
 IN_WAL_MODE = b"\2\2"
 """Bytes 18 and 19 of a database file in WAL mode (https://sqlite.org/fileformat.html)."""
@@ -141,11 +142,17 @@ def open_writer(
         connection.pragma("synchronous", 1 if durable else 0)
         keep_wal(connection, keep=True)
         connection.wal_autocheckpoint(0)
-        connection.pragma("cache_spill", -SPILL_KIB)
+        connection.pragma("cache_size", -WRITER_CACHE_KIB)
     except BaseException:
         connection.close()
         raise
     return _set_up(connection, registrars, applies=applies)
+
+
+def trim_cache(writer: Connection) -> None:
+    """Free a writer's page cache between transactions, if it has grown large."""
+    if writer.status(apsw.SQLITE_DBSTATUS_CACHE_USED)[0] > _KEPT_CACHE_BYTES:
+        writer.release_memory()
 
 
 def keep_wal(connection: Connection, *, keep: bool) -> None:

@@ -11,7 +11,7 @@ import apsw
 
 from ...common.protocols import BOUNDED_SINCE, COUNTS_SINCE, ORPHANS_SINCE, REPEATED_SINCE, TRIED_SINCE
 from ..determinism.capabilities import c_functions_of_statement
-from ..determinism.connections import Connection
+from ..determinism.connections import Connection, trim_cache
 from ..entry import (
     SEEN_BYTES,
     Answer,
@@ -142,6 +142,7 @@ class TransactionRunner:
 
     def commit(self) -> None:
         self._connection.execute("COMMIT")
+        trim_cache(self._connection)
         self._pragmas.transaction_ended()
 
     def abandon(self) -> None:

@@ -12,7 +12,7 @@ import apsw
 from ...common.disks import free_bytes
 from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from .. import service_tables
-from ..determinism.connections import Connection, open_writer
+from ..determinism.connections import Connection, open_writer, trim_cache
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
 from ..entry import Base, NewIds, Result, SeenChanges, Statement
@@ -256,6 +256,7 @@ class Scratch:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
         with suppress(apsw.Error, OSError):
+            trim_cache(connection)
             if connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL, True)[0]:
                 self._trim_wal()
         self._pragmas.transaction_ended()
