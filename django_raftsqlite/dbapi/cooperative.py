@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any
@@ -29,6 +29,11 @@ from .waiting.patience import is_outage, patiently
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
+BRIEF_SECONDS = 0.025
+"""The same for code whose transactions got from their turn to COMMIT within this time, until one steps aside.
+
+Such code pauses only when the processors are busy, and stepping aside would then add to their work.
+"""
 
 
 class CooperativeTransaction(Transaction):
@@ -71,8 +76,19 @@ class CooperativeTransaction(Transaction):
         self._longest_wait = timeout + (node.config.apply_timeout if patient else 0.0)
         self._must_stay = must_stay
         self._thread = "", ""
+        self._first_turn = -inf
         self._claim: RowClaim | None = None
         self._published: Holder | None = None
+
+    def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
+        if self.session is None:
+            super().write(pragmas, **options)
+            self._first_turn = monotonic()
+
+    def commit(self) -> None:
+        if monotonic() - self._first_turn < BRIEF_SECONDS:
+            self._node.watcher.brief.add(self._caller)
+        super().commit()
 
     def _author(self) -> Author:
         watcher = self._node.watcher
@@ -86,6 +102,8 @@ class CooperativeTransaction(Transaction):
         return deadline + self._patience
 
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+        if self._allowance.step_aside == FIRST_PAUSE_SECONDS and self._caller in self._node.watcher.brief:
+            self._allowance = self._allowance._replace(step_aside=BRIEF_SECONDS)
         begin = super()._begin
         if self._patience and not nowait:
             left = self._latest_deadline(deadline) - monotonic()
@@ -144,6 +162,7 @@ class CooperativeTransaction(Transaction):
         if urgency is Urgency.NONE:
             session.allow(self._allowance)
             return
+        self._node.watcher.brief.discard(self._caller)
         pins = self._pins() if urgency is Urgency.NOW or self._can_return() else None
         if pins is not None and (urgency is Urgency.NOW or pins.complete):
             self._end_turn(session, pins)

@@ -157,7 +157,7 @@ class Transaction(ABC):
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
-        self._reason = self._latest = ""
+        self._reason = self._latest = self._caller = ""
         self._notable: tuple[str, str] | None = None  # the SQL and the caller that a warning would name
         self._slowest = _NOTABLE_SECONDS
         self._net: list[Step] = []
@@ -305,7 +305,7 @@ class Transaction(ABC):
             return
         self._readers.drain()
         self._pragmas, self._reason, self._latest = dict(pragmas), reason, reason
-        notable = reason, caller()
+        self._caller = caller()
         deadline = monotonic() + self._timeout
         if unless_empty is None:
             session = self._begin(deadline, nowait=nowait)
@@ -326,7 +326,7 @@ class Transaction(ABC):
             if isinstance(error, TransactionConflict | Ended):
                 self._lose(error)
             raise
-        self.session, self._notable = session, notable
+        self.session, self._notable = session, (reason, self._caller)
         self._script_base = self.seen = session.base
         for place, savepoint in enumerate(self._savepoints):
             self._savepoints[place] = savepoint._replace(mark=len(self._net))

@@ -388,6 +388,8 @@ class Watcher(Protocol):
     """An object that notifies this process's idle transactions when they should give up their turn."""
 
     id: str
+    brief: set[str]
+    """The places in the application's code whose latest transaction needed its turn only briefly."""
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
         """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting.

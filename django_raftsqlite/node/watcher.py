@@ -31,6 +31,7 @@ class TurnWatcher:
 
     def __init__(self, backends: Backends) -> None:
         self.id = ""
+        self.brief: set[str] = set()
         self._backends = backends
         self._mutex = threading.Condition(threading.Lock())
         self._watched: dict[str, tuple[Callable[[], object], float]] = {}  # with the time at which polls begin

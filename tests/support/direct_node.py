@@ -62,6 +62,7 @@ class DirectWatcher:
     for_long = False
 
     def __init__(self) -> None:
+        self.brief: set[str] = set()
         self.watched: dict[str, Callable[[], object]] = {}
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
@@ -210,6 +211,9 @@ class DirectNode:
         self.reached.append(version)
         return lineage == self.base.lineage and version <= self.base.version
 
+    def kept_waiting(self, _transaction: str, **_options: bool) -> float:
+        return 0.0
+
     def note(self, what: str, count: int = 1) -> None:
         self.notes[what] += count
 
@@ -314,7 +318,7 @@ class DirectSession:
         self.base = scratch.begin(pragmas)
         scratch.record(self._locker)
 
-    def execute(self, statement: Statement) -> Result:
+    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
         self._check()
         with row_locks_as_errors():
             return self._scratch.execute(statement)

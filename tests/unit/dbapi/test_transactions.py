@@ -570,7 +570,7 @@ def test_a_statement_that_was_interrupted_ends_the_transaction(
     db.execute("UPDATE account SET balance = 0")
     executor: Any = db._executor
 
-    def interrupted(_statement: Statement) -> None:
+    def interrupted(_statement: Statement, **_options: bool) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(executor.transaction.session, "execute", interrupted)
