@@ -88,9 +88,11 @@ def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: New
     (wheel,) = FIXTURES.glob("format7/*.whl")
     older = [project.start(node, "raft", "node", release=wheel) for node in cluster.nodes[1:]]
     cluster[0].start()
-    project.add(f'migrations.RunSQL("{prices(1000)}")')
+    project.add(f'migrations.RunSQL("{prices(2000)}")')  # so many that a default is not written into them
     project.add(
         """
+        migrations.RunSQL("UPDATE store_price SET name = 'x'"),
+        migrations.AddField("price", "weight", models.FloatField(default=2)),
         migrations.AddField("price", "tax", models.IntegerField(db_default=19)),
         migrations.AddField("price", "stock", models.IntegerField(default=3)),
         migrations.AlterField("price", "name", models.CharField(max_length=30, default="")),
@@ -103,6 +105,9 @@ def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: New
     )
     printed = finish(project.start(cluster[0], "migrate"))
     assert "too old for locks" not in printed
+    rows(cluster[0], "UPDATE store_price SET stock = stock + 1, weight = 2 WHERE id > 1500")
+    rows(cluster[0], "DELETE FROM store_price WHERE id % 2")
+    assert rows(cluster[0], "SELECT sum(stock), sum(weight) FROM store_price") == [[3250, 2000]]
 
     def in_step() -> bool:
         status = cluster[0].status()

@@ -299,3 +299,16 @@ def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(sit
     assert advice in site.manage("raft", "status")
     site.step()
     assert advice not in site.manage("raft", "status")
+
+
+@pytest.mark.parametrize("site", ["with migrations"], indirect=True)
+@pytest.mark.parametrize(("on", "verb"), [(True, "Kept"), (False, "Dropped")])
+def test_migrate_prints_what_becomes_of_an_undeclared_index(
+    site: Site, monkeypatch: Any, on: bool, verb: str
+) -> None:
+    site.restart(on=on)
+    site.manage("migrate")
+    site.execute("CREATE INDEX by_hand ON club_receipt (day)")
+    monkeypatch.setattr(site.receipts.model._meta.get_field("code"), "max_length", 9)
+    site.manage("makemigrations", "club")
+    assert f"\n    {verb} the index by_hand of club_receipt" in site.manage("migrate")
