@@ -56,10 +56,10 @@ class Undeclared:
         meta = model._meta
         self._editor, self._table = editor, folded(strip_quotes(meta.db_table))
         fields = [*meta.local_concrete_fields, *former]
-        self._columns = {folded(field.column) for field in fields}
+        self._columns = {folded(strip_quotes(field.column)) for field in fields}
         self._declared = {each.name for each in (*meta.indexes, *meta.constraints)} | editor.being_removed
-        self._keys = {(False, quoted(field.column)) for field in fields if field.db_index}
-        columns = {name: quoted(field.column) for field in fields for name in (field.name, field.attname)}
+        self._keys = {(False, editor.quote_name(field.column)) for field in fields if field.db_index}
+        columns = {name: editor.quote_name(field.column) for field in fields for name in (field.name, field.attname)}
         self._keys |= {(True, ", ".join(columns.get(name, "") for name in each)) for each in meta.unique_together}
 
     @contextmanager
@@ -121,6 +121,7 @@ class Undeclared:
     def _after_renaming(self, renamed: Mapping[str, str]) -> list[Part]:
         """Return the parts with other names for columns. Only SQLite can tell which words mean those columns."""
         parts, alias = self._parts(), self._editor.connection.alias
+        renamed = {strip_quotes(old): strip_quotes(new) for old, new in renamed.items()}
         if not any(folded(old) in names(part.sql) for part in parts for old in renamed):
             return parts
         with transaction.atomic(alias):
