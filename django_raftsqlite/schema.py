@@ -144,10 +144,20 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
         with self.one_transaction(), ExitStack() as stack:
             if not self.collect_sql:
                 altered = alter_fields or []
-                renamed = {old.column: new.column for old, new in altered if old.column != new.column}
-                stack.enter_context(Undeclared(self, model, [old for old, _ in altered]).across_rebuild(renamed))
+                stack.enter_context(Undeclared(self, model, [old for old, _ in altered]).across_rebuild(altered))
             self._change_counters(_COPY_COUNTER, model._meta.db_table)
             super()._remake_table(model, create_field, delete_field, alter_fields)  # type: ignore[misc]
+
+    def _alter_many_to_many(self, model, old_field, new_field, strict):
+        through, new_name = old_field.remote_field.through, new_field.remote_field.through._meta.db_table
+        old_name = through._meta.db_table
+        with self.one_transaction(), ExitStack() as stack:
+            if old_name != new_name and Undeclared(self, through).parts():
+                # Django would silently drop those with the old table. It rebuilds a table that has its new name.
+                self.alter_db_table(through, old_name, new_name)
+                through._meta.db_table = new_name
+                stack.callback(setattr, through._meta, "db_table", old_name)
+            super()._alter_many_to_many(model, old_field, new_field, strict)  # type: ignore[misc]
 
     def _create_index_sql(self, model, *, expressions=None, **options):
         return super()._create_index_sql(model, expressions=_without_null_order(expressions), **options)  # type: ignore[misc]

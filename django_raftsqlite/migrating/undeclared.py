@@ -63,7 +63,7 @@ class Undeclared:
         self._keys |= {(True, ", ".join(columns.get(name, "") for name in each)) for each in meta.unique_together}
 
     @contextmanager
-    def across_rebuild(self, renamed: Mapping[str, str]) -> Iterator[None]:
+    def across_rebuild(self, altered: Sequence[tuple[Any, Any]]) -> Iterator[None]:
         """Create the indexes and triggers again after the block, if the editor keeps them. Name all the rest."""
         editor, parts = self._editor, []
         columns = editor.look_up("SELECT lower(name) FROM pragma_table_xinfo(?)", self._table)
@@ -72,9 +72,11 @@ class Undeclared:
         dropped += (("constraint", name) for name in self.constraints() if name not in self._declared)
         if editor.keeps_undeclared:
             self.drop_users_of(lost)
-            parts = self._after_renaming(renamed)
+            parts = self._after_renaming({old.column: new.column for old, new in altered if old.column != new.column})
+            dropped += ((part.kind, part.name) for part in parts if any(_ends(part, *pair) for pair in altered))
+            parts = [part for part in parts if (part.kind, part.name) not in dropped]
         else:
-            dropped += ((part.kind, part.name) for part in self._parts() if part.table == self._table)
+            dropped += ((part.kind, part.name) for part in self.parts() if part.table == self._table)
         with without_triggers(editor, [part for part in parts if part.table != self._table]):
             yield  # SQLite renames no table while a trigger names a missing one
         present = {(part.kind, part.name) for part in parts_of(editor, self._table)}
@@ -95,7 +97,7 @@ class Undeclared:
 
     def name_as_kept(self, parts: Sequence[Part] | None = None) -> None:
         """Name the table's indexes and triggers, since a later migration may add the same under another name."""
-        for part in self._parts() if parts is None else parts:
+        for part in self.parts() if parts is None else parts:
             if part.table == self._table:
                 announcer.get()(logging.INFO, f"Kept the {part.kind} {part.name} of {self._table}.")
 
@@ -109,7 +111,8 @@ class Undeclared:
         text = f"Dropped the {kind} {name} of {self._table}, {reason}. If you need it, add it in a later migration."
         announcer.get()(logging.WARNING, text)
 
-    def _parts(self) -> list[Part]:
+    def parts(self) -> list[Part]:
+        """Return the undeclared indexes, and the triggers that name the table."""
         return [part for part in parts_of(self._editor, self._table) if not self._is_declared(part)]
 
     def _is_declared(self, part: Part) -> bool:
@@ -120,7 +123,7 @@ class Undeclared:
 
     def _after_renaming(self, renamed: Mapping[str, str]) -> list[Part]:
         """Return the parts with other names for columns. Only SQLite can tell which words mean those columns."""
-        parts, alias = self._parts(), self._editor.connection.alias
+        parts, alias = self.parts(), self._editor.connection.alias
         renamed = {strip_quotes(old): strip_quotes(new) for old, new in renamed.items()}
         if not any(folded(old) in names(part.sql) for part in parts for old in renamed):
             return parts
@@ -147,6 +150,13 @@ def without_triggers(editor: Any, triggers: Sequence[Part]) -> Iterator[None]:
         yield
         for trigger in triggers:
             editor.execute(trigger.sql, None)
+
+
+def _ends(part: Part, old: Any, new: Any) -> bool:
+    """Return whether a field gives up an index of this kind. On PostgreSQL, Django then drops it under any name."""
+    given_up = old.unique > new.unique if part.sql.startswith("CREATE UNIQUE") else old.db_index > new.db_index
+    ending = [folded(token.name) for token in tokens(part.sql)][-4:]
+    return bool(given_up) and ending == [part.table, "(", folded(new.column), ")"]
 
 
 def _marked(sql: str) -> str:

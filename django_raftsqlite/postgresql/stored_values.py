@@ -23,6 +23,7 @@ from ..migrating.undeclared import parts_of, without_triggers
 from ..sqlite.text import folded, names, quoted
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
+from .expressions.casts import within
 from .expressions.types import column_field, type_of_field
 from .functions import arrays, decimals
 from .functions import json as jsonb
@@ -75,10 +76,7 @@ class Values:
         """Rewrite the values in short writes."""
         if not self._may_differ():
             return
-        column, condition = self._column, f"{self._column} NOT NULL"
-        if self._kind in {"text", "other"}:  # SQLite finds the few that matter
-            condition = f"instr({column}, char(0)) OR length({column}) > {self._target.max_length or 'NULL'}"
-        for rows in self._batches(condition):
+        for rows in self._batches(f"{self._column} NOT NULL AND ({self._is_doubtful()})"):
             changes = []
             for rowid, key, old in rows:
                 try:
@@ -105,10 +103,22 @@ class Values:
         # A switch that did not finish has left JSON in the other form, too.
         return self._kind == "json" or (self._kind == "numeric" and self._former == "postgresql")
 
+    def _is_doubtful(self) -> str:
+        """Return a condition that spares Python the many values which plainly have their stored form."""
+        column, (_, places, bits) = self._column, type_of_field(self.field)
+        if self._kind in {"text", "other"}:
+            return f"instr({column}, char(0)) OR length({column}) > {self._target.max_length or 'NULL'}"
+        if self._kind in {"integer", "duration"}:
+            return f"typeof({column}) <> 'integer' OR {column} NOT {within(bits or 64)}"
+        if self._kind == "numeric" and places is not None and places <= decimals.STORED_DIGITS:
+            scaled, digits = f"round({column} * 1e{places})", min(self._target.max_digits, decimals.STORED_DIGITS)
+            return f"{column} <> {scaled} / 1e{places} OR abs({scaled}) >= 1e{digits}"
+        return "true"
+
     def _batches(self, condition: str) -> Iterator[list[Any]]:
         # The plus sign keeps the driver from converting the value.
         query = (
-            f"SELECT _rowid_, {key_sql(self.field.model)}, +{self._column} FROM {self._table} "
+            f"SELECT _rowid_, {key_sql(self.field.model)}, +{self._column} FROM {self._table} NOT INDEXED "
             f"WHERE _rowid_ > ? AND ({condition}) ORDER BY _rowid_ LIMIT {ROWS_PER_WRITE}"
         )
         last = float("-inf")

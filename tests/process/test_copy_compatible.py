@@ -62,16 +62,6 @@ def test_json_generated_values_and_generic_relations_give_the_same_answers(site)
     assert site("Member.objects.filter(options={'colour': 'é', 'size': 1}, notes__id__gt=0).count()") == 1
 
 
-def test_fields_that_cannot_work_are_refused(site):
-    site("from unittest import mock", "0")
-    for patch, message in {
-        "connection, 'compatibility', 'sqlite'": "Post.words is an array, which needs OPTIONS",
-        "Post._meta.get_field('title'), 'db_type', lambda _: 'int4range'": "Post.title has the type int4range",
-    }.items():
-        status, said = site(f"with mock.patch.object({patch}): ended = raft({IN.split()})", "ended")
-        assert status == 1 and "nothing was changed" in said and message in said
-
-
 def test_stored_vectors_are_named_if_the_server_searches_differently(site):
     is_newer = site("connections['pg'].pg_version") >= 180000
     assert ("another version of the stemmer" in site.raft(IN)) == is_newer
@@ -80,3 +70,20 @@ def test_stored_vectors_are_named_if_the_server_searches_differently(site):
         (note,) = (line for line in site.raft(direction).splitlines() if "search configuration simple" in line)
         assert note.endswith(": tagged.Post.stored.")
     site("sql('pg', 'ALTER ROLE CURRENT_USER RESET default_text_search_config')")
+
+
+def test_rows_that_are_older_than_a_column_are_copied_with_its_default(site):
+    add = "ALTER TABLE tagged_post ADD weight double precision DEFAULT ({}) NOT NULL"
+    site(f"sql('default', {add.format(2)!r})", f"sql('pg', {add.format(7)!r})")
+    site.raft(OUT)
+    assert site("{row.weight for row in Post.objects.using('pg').raw('SELECT * FROM tagged_post')} == {2}")
+
+
+def test_fields_that_cannot_work_are_refused(site):
+    site("from unittest import mock", "0")
+    for patch, message in {
+        "connection, 'compatibility', 'sqlite'": "Post.words is an array, which needs OPTIONS",
+        "Post._meta.get_field('title'), 'db_type', lambda _: 'int4range'": "Post.title has the type int4range",
+    }.items():
+        status, said = site(f"with mock.patch.object({patch}): ended = raft({IN.split()})", "ended")
+        assert status == 1 and "nothing was changed" in said and message in said

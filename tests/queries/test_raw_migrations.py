@@ -109,6 +109,22 @@ def test_a_later_create_replaces_what_was_kept(state: ProjectState, words: str, 
     assert sql("SELECT note FROM queries_log") == [("first",), ("new",)]
 
 
+def test_an_index_follows_the_table_of_a_renamed_many_to_many_field(state: ProjectState) -> None:
+    state = applied(
+        state,
+        ops.AddField("Row", "seen", models.ManyToManyField("Log", related_name="+")),
+        ops.RunSQL(
+            "CREATE UNIQUE INDEX once ON queries_row_seen (log_id); INSERT INTO queries_row_seen VALUES (1, 1, 1)"
+        ),
+        ops.RenameField("Row", "seen", "read"),
+    )
+    try:
+        with pytest.raises(IntegrityError):
+            sql("INSERT INTO queries_row_read (row_id, log_id) VALUES (2, 1)")
+    finally:
+        applied(state, ops.RemoveField("Row", "read"))
+
+
 def test_a_create_replaces_nothing_that_no_migration_has_kept(state: ProjectState) -> None:
     applied(state, ops.RunSQL("CREATE INDEX IF NOT EXISTS one_code ON queries_row (code)"))
     with pytest.raises(OperationalError, match="already exists"):
@@ -119,6 +135,7 @@ def test_a_create_replaces_nothing_that_no_migration_has_kept(state: ProjectStat
 def test_what_the_model_no_longer_declares_is_not_kept(state: ProjectState) -> None:
     unique = models.UniqueConstraint(fields=["note"], name="one_note", opclasses=["text_pattern_ops"])
     state = applied(state, ops.AddConstraint("Row", unique), ops.RemoveConstraint("Row", "one_note"))
+    sql("CREATE INDEX by_code ON queries_row (code)")
     applied(state, ops.RenameField("Row", "code", "word"), ops.AlterField("Row", "word", text(9)))
     query = "SELECT name FROM pragma_index_list('queries_row') WHERE name NOT LIKE '%log_id%'"
     assert sql(query) == [("one_code",)]
