@@ -9,6 +9,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .common.protocols import STATISTICS_SINCE
 from .gateway import gateway
+from .sqlite.service_tables import INVERTED
 from .sqlite.tables import PREFIX, read_protocol
 from .sqlite.text import quoted
 
@@ -88,7 +89,7 @@ class _Table(NamedTuple):
 
 def _tables(reader: Any) -> list[_Table]:
     found = reader.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY 1")
-    names = [name for (name,) in found.fetchall() if not name.startswith((PREFIX, "sqlite_"))]
+    names = [name for (name,) in found.fetchall() if not name.startswith((PREFIX, INVERTED, "sqlite_"))]
     analyzed = reader.execute("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'").fetchall()
     tables = []
     for name in names:

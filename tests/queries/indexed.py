@@ -20,13 +20,13 @@ from django.db.models.functions import Upper
 from django_raftsqlite import exceptions
 from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, filing, narrowing, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, filing, planning, upkeep
 
 SMALL = [
     (filing, "FEW_PENDING", 2),
     (filing, "BATCH_ROWS", 25),
     (filing, "WRITE_BYTES", 3000),
-    (narrowing, "SHARE", 100),
+    (planning, "SHARE", 100),
     (upkeep, "DELAY_SECONDS", 0.05),
 ]
 """Limits under which a table of a few dozen rows goes through all that a large one does."""
@@ -58,6 +58,7 @@ def document_model(primary_key: Any) -> Any:
         "Document",
         fields,
         GinIndex(fields=["tags", "data"], name="containers", condition=Q(title="cat")),
+        GinIndex(F("data__a"), name="nested"),
         GistIndex(fields=["vector"], name="stored"),
         GinIndex(fields=["made"], name="generated"),
         GinIndex(SearchVector("title", config="english"), name="computed"),
@@ -134,7 +135,7 @@ class History:
             choice(["vector", "made"]): SearchQuery(self.tsquery(), config="simple", search_type="raw"),
             "title__search": SearchQuery(self.tsquery(), config="english", search_type="raw"),
             choice(["tags__contains", "tags__overlap"]): self.some([*WORDS, None], 2),
-            "data__contains": self.json() or {},
+            choice(["data__contains", "data__a__contains"]): self.json() or {},
             "data__has_key": choice(NAMES),
             choice(["data__has_keys", "data__has_any_keys"]): self.some(NAMES, 2),
             f"title__{choice(['contains', 'icontains', 'iendswith', 'istartswith'])}": text[choice([0, 1]) : 6],

@@ -22,6 +22,7 @@ from django.contrib.postgres.search import SearchQuery, SearchVector
 from django.db import connection, migrations, models, transaction
 from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import Count, Exists, F, OuterRef, Q, Value
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce
 from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
 
@@ -257,6 +258,17 @@ def test_joins_subqueries_and_writes_use_an_index(node: Gateway) -> None:
     assert found.get().name == "<17> again"
 
 
+def test_a_column_in_the_condition_of_an_indexed_expression_is_watched(posts: Any) -> None:
+    chosen = models.Case(models.When(author=-1, then="tags"))
+    with connection.schema_editor() as editor:
+        editor.add_index(posts.model, GinIndex(chosen, name="chosen"))
+    build()
+    posts.filter(pk=7).update(author=-1)
+    found = posts.alias(chosen=chosen).filter(chosen__contains=["t7"])
+    assert uses_index(found)
+    assert found.get().pk == 7
+
+
 def test_a_value_that_cannot_be_read_is_always_a_candidate(node: Gateway) -> None:
     index = GinIndex(fields=["name"], opclasses=["gin_trgm_ops"], name="one")
     rows = created(model_with("Row", {"name": models.TextField()}, index))
@@ -300,6 +312,8 @@ def test_an_index_is_skipped_where_it_would_slow_a_query(posts: Any) -> None:
     assert uses_index(eighth.filter(author__gt=5))
     for query in (eighth.filter(pk=9), eighth.filter(author=5), posts.filter(tags__contains=["all"])):
         assert not uses_index(query)
+    assert uses_index(eighth.alias(rest=F("author") % 100).filter(rest=5))
+    assert not uses_index(eighth.filter(author__in=posts.filter(pk=50).values("author")))
     assert not uses_index(posts.filter(tags__contains=[]))
     assert not uses_index(posts.exclude(tags__contains=["t1"]))
 
@@ -309,6 +323,8 @@ def test_only_immutable_terms_of_a_simple_primary_key_are_served(node: Gateway) 
     assert is_served(model, GinIndex(fields=["author", "tags"], name="one"), connection)
     own = models.Func("tags", function="array_to_string", output_field=models.TextField())
     assert not is_served(model, GinIndex(OpClass(own, "gin_trgm_ops"), name="one"), connection)
+    raw = Coalesce("tags", RawSQL('"author"', ()), output_field=ArrayField(models.TextField()))
+    assert not is_served(model, GinIndex(raw, name="one"), connection)
     composite = post_model(pk=models.CompositePrimaryKey("author", "n"), n=models.IntegerField())
     assert not is_served(composite, composite._meta.indexes[0], connection)
 

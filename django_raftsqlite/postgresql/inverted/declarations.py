@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import lru_cache
 from itertools import zip_longest
 from typing import Any, Final
 
 import apsw
 from django.core.exceptions import FieldDoesNotExist, FieldError
-from django.db import Error, models
+from django.db import models
 from django.db.models.expressions import Col
 from django.db.models.functions import Cast, Collate, Lower, Upper
 from django.db.models.indexes import IndexExpression
@@ -32,11 +32,11 @@ _PRIMARY_KEYS: Final = frozenset(("integer", "text", "uuid", "date", "datetime",
 
 def columns_of(node: Any) -> list[Any]:
     """Return the references to columns in a resolved expression."""
-    return [each for each in node.flatten() if isinstance(each, Col)]
+    return list(Query._gen_cols([node]))  # type: ignore[attr-defined]  # flatten() would skip conditions
 
 
-def term_of(kind: str, node: Any, connection: Any) -> Term:
-    """Return the term for a resolved expression. An index serves a search if both have the same term."""
+def term_of(kind: str, node: Any, connection: Any) -> Term | None:
+    """Return the term for a resolved expression, if it has one. An index serves the searches of its term."""
     while kind == "trigrams" and _keeps_trigrams(node):
         node = node.source_expressions[0]
     if type(node) is Col:
@@ -44,8 +44,11 @@ def term_of(kind: str, node: Any, connection: Any) -> Term:
     references = columns_of(node)
     columns = tuple(dict.fromkeys(each.target.column for each in references))
     compiler = Query(references[0].target.model, alias_cols=False).get_compiler(connection=connection)
-    sql, params = compiler.compile(node.relabeled_clone({each.alias: None for each in references}))
-    sql %= tuple(map(connection.schema_editor().quote_value, params))
+    try:
+        sql, params = compiler.compile(node.relabeled_clone({each.alias: None for each in references}))
+        sql %= tuple(map(connection.schema_editor().quote_value, params))
+    except Exception:  # it needs its own query, or has a fault that each search reports
+        return None
     for start, token in reversed(list(located_tokens(sql))):
         if token.kind == "quoted" and token.name in columns:
             sql = f'{sql[:start]}"{columns.index(token.name)}"{sql[start + len(token.text) :]}'
@@ -67,9 +70,8 @@ def terms_of(model: Any, options: dict[str, Any], connection: Any) -> list[Term]
         fields = [each.target for each in columns_of(node)]
         # A virtual column changes without a write, when a function or the stemmer does.
         if fields and all(getattr(each, "db_persist", True) for each in fields) and (kind := _kind(node, opclass)):
-            with suppress(Error, FieldError):  # such as an unknown configuration, which each search reports
-                found.append(term_of(kind, node, connection))
-    return list(filter(_is_immutable, found))
+            found.append(term_of(kind, node, connection))
+    return [term for term in found if term and _is_immutable(term)]
 
 
 def _operands(options: dict[str, Any]) -> Iterator[tuple[Any, str]]:
@@ -104,6 +106,7 @@ def _is_immutable(term: Term) -> bool:
     columns = ", ".join(f'"{place}"' for place in range(len(term.columns)))
     with closing(UnhookedConnection(":memory:")) as connection:
         register(connection, [functions.register])
+        connection.config(apsw.SQLITE_DBCONFIG_DQS_DDL, 0)  # or a column in raw SQL would pass for a text
         try:
             connection.execute(f"CREATE TABLE t({columns}); CREATE INDEX i ON t(({term.template}))")
         except apsw.SQLError:

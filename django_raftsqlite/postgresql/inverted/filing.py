@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ...exceptions import DataError, Error, TransactionConflict
+from ...exceptions import DataError, Error, LeaseTimeout, TransactionConflict
 from ...gateway import Gateway
 from ...sqlite.text import quoted
 from . import catalog
@@ -35,6 +35,7 @@ WORN: Final = 1.4
 _ENTRY_BYTES: Final = 700
 """The usual size of a full entry. SQLite would read an entry that overflows its page in each comparison."""
 _ENTRY_OVERHEAD: Final = 20
+_ATTEMPTS: Final = 20
 _PAGE_ROWS: Final = 500
 _PAGE_BYTES: Final = 128 * 1024
 
@@ -67,6 +68,8 @@ class Step(NamedTuple):
 def next_step(look_up: LookUp, index: Index, *, counts: bool) -> Step | None:
     """Return the step that an index needs. Deleted rows are noticed only if the caller ``counts`` the table."""
     serving, building = index.serving, index.building
+    if building and building.size > 2 * (building.fresh + BATCH_BYTES):  # mostly the remains of interrupted steps
+        index, building = index._replace(building=None), None
     if serving is None:
         return Step(index._replace(building=building or Build.new()), BATCH_ROWS, walks=True)
     many = FEW_PENDING + serving.rows // 2
@@ -206,10 +209,17 @@ class Filer:
     @contextmanager
     def _transaction(self, first: str, *parameters: int) -> Iterator[Any]:
         """Run a transaction that begins with a write. Unlike BEGIN IMMEDIATE, that waits for nobody's row locks."""
-        self._before_write()
         with closing(self._node.connect(self._timeout)) as connection, connection:
-            connection.execute("BEGIN")
-            connection.execute(first, parameters)
+            for left in reversed(range(_ATTEMPTS)):
+                self._before_write()
+                connection.execute("BEGIN")
+                try:
+                    connection.execute(first, parameters)
+                    break
+                except LeaseTimeout:
+                    if not left:
+                        raise
+                    connection.rollback()
             connection.timeout = self._node.config.timeout
             yield connection
 

@@ -1,15 +1,36 @@
-"""Chooses the keys through which a search finds its candidates. The choice affects only the speed."""
+"""Decides whether a search uses its index, and through which keys. That affects only the speed."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
-from math import inf
-from typing import Final, NamedTuple
+from contextlib import suppress
+from functools import cached_property
+from math import inf, isqrt
+from typing import Any, Final, NamedTuple
 
-from .catalog import ENTRIES, LookUp
+import apsw
+from django.core.exceptions import EmptyResultSet, FullResultSet
+from django.db.models.sql.where import WhereNode
+
+from ...dbapi.types import adapt
+from ...gateway import SQLiteConnection
+from ..assignment import bound
+from ..index_terms import indexes_of, with_index_terms
+from .catalog import ENTRIES, Index, looking_up
 from .keys import Need, Range
+from .lookups import Search
 
+SHARE: Final = 0.2
+"""The share of a table's rows above which a scan is faster, unless the test of a row calls Python."""
+FEW_ROWS: Final = 200
+"""A number of candidates that slows no query noticeably."""
+_SLOW: Final = 30
+"""The number of candidates that can be listed in the time of one test in Python."""
+_FETCH: Final = 10
+"""The same for the time in which a row is fetched."""
+_STEPS_PER_ROW: Final = 15
 _FEW_ENTRIES: Final = 64
 _SIZES: Final = f"""SELECT json_group_array((
     SELECT iif(count(*) < ?1, total(count), 9e999) FROM (
@@ -31,16 +52,76 @@ class Plan(NamedTuple):
 _SCAN: Final = Plan([], 0, inf, inf)
 
 
-def plan_for(look_up: LookUp, number: int, need: Need | Range, *, most: int, slow: bool) -> Plan | None:
-    """Return a plan that has at ``most`` so many candidates in a build, or None."""
-    ranges = list(set(_ranges(need)))
-    # Counting a common key takes time, and is needless beside a rare one.
-    for entries in (_FEW_ENTRIES, _FEW_ENTRIES + most // 10)[slow:]:
-        ((sizes,),) = look_up(_SIZES, entries, number, json.dumps(ranges))
-        plan = _chosen(need, dict(zip(ranges, json.loads(sizes), strict=True)), 50 if slow else 6)
-        if plan.rows <= most:
-            return plan
-    return None
+class Planner:
+    """The planner of a search in a query whose rows must also meet the ``required`` conditions.
+
+    SQLite takes any list of candidates for short, and would prefer it to a much better index.
+    """
+
+    def __init__(self, compiler: Any, reader: SQLiteConnection, required: list[Any]) -> None:
+        self._compiler, self._reader, self._required = compiler, reader, required
+        self._look_up = looking_up(reader)
+
+    def plan(self, index: Index, search: Search) -> Plan | None:
+        """Return the plan, or None if the query is faster without the index."""
+        cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
+        if index.serving is None or self._others_find_at_most(FEW_ROWS // cost):
+            return None
+        most = index.serving.rows * cost if cost > 1 else self._most_candidates(index.serving.rows)
+        pending, ranges = index.pending(self._look_up, most + 1), list(set(_ranges(search.need)))
+        # Counting a common key takes time, and is needless beside a rare one.
+        for entries in (_FEW_ENTRIES * cost, _FEW_ENTRIES + most // 20):
+            ((sizes,),) = self._look_up(_SIZES, entries, index.serving.number, json.dumps(ranges))
+            plan = _chosen(search.need, dict(zip(ranges, json.loads(sizes), strict=True)), _FETCH + cost)
+            if (rows := plan.rows + pending) <= most:
+                return None if rows > FEW_ROWS and self._others_find_at_most(int(rows) // cost) else plan
+        return None
+
+    def _most_candidates(self, rows: int) -> int:
+        """Return the number above which a scan is faster. A scan in the query's order ends with the slice."""
+        query, most = self._compiler.query, int(SHARE * rows)
+        if query.high_mark is None or query.group_by is not None or query.model is None:
+            return most
+        order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
+        if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
+            return most
+        return min(most, FEW_ROWS + 2 * isqrt(query.high_mark * rows))
+
+    @cached_property
+    def _others(self) -> tuple[str, tuple[Any, ...]] | None:
+        """The query with only the required conditions, and its parameters, if ordinary indexes serve it."""
+        if not self._required:
+            return None
+        compiler = self._compiler
+        with suppress(EmptyResultSet, FullResultSet, apsw.Error):  # it may refer to an outer query
+            tables, joining = compiler.get_from_clause()
+            where, params = compiler.compile(with_index_terms(WhereNode(self._required), compiler))
+            values = tuple(map(adapt, bound([*joining, *params])))
+            sql = re.sub("%[%s]", lambda found: "?" if found[0] == "%s" else "%", f"{' '.join(tables)} WHERE {where}")
+            steps = self._look_up(f"EXPLAIN QUERY PLAN SELECT 1 FROM {sql}", *values)
+            if not any(self._reads_all(step[-1]) for step in steps):
+                return f"SELECT 1 FROM {sql} LIMIT 1 OFFSET ?", values
+        return None
+
+    def _reads_all(self, step: str) -> bool:
+        """Return whether a step of SQLite's plan scans a table, or an index that is not partial."""
+        found = re.fullmatch(r"SCAN \S+(?: USING (?:COVERING )?INDEX (.+))?", step)
+        partial = "SELECT 1 FROM sqlite_schema WHERE name = ? AND sql LIKE '% WHERE %'"
+        return found is not None and not self._look_up(partial, found[1])
+
+    def _others_find_at_most(self, rows: int) -> bool:
+        """Return whether the required conditions quickly reduce the query to so few rows."""
+        if self._others is None:
+            return False
+        sql, values = self._others
+        self._reader.set_progress_handler(lambda: True, _STEPS_PER_ROW * (rows + FEW_ROWS), id=Planner)
+        try:
+            # SQLite would count the steps of a cached statement's earlier runs too.
+            return not self._reader.execute(sql, (*values, rows), can_cache=False).fetchall()
+        except Exception:  # an interruption, or a function's error, which only the query itself may report
+            return False
+        finally:
+            self._reader.set_progress_handler(None, id=Planner)
 
 
 def _ranges(need: Need | Range) -> Iterator[Range]:
