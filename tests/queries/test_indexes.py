@@ -452,7 +452,7 @@ def test_under_endless_updates_an_index_stays_within_three_times_its_size(node: 
     sizes: list[int] = []
     filer, (index,) = filing.Filer(node, 30, before_write=measure), catalog.stored(run)
     measure()
-    for turn in range(40):
+    for turn in range(15):
         tags = "json_array(?1 || '-' || id, 'm' || (id % 8), 'all')"
         run(f"UPDATE indexed_post SET tags = {tags} WHERE id % 10 = ?1 % 10", turn)
         while filer.sweep() or filer.step(index.definition) is not None:

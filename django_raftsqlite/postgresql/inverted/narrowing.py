@@ -23,6 +23,7 @@ from ...exceptions import Error
 from ...gateway import Gateway, SQLiteConnection
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.text import quoted
+from ..expressions.sql import fill
 from ..index_terms import is_column
 from ..translations import Sql
 from . import catalog, upkeep
@@ -133,19 +134,22 @@ def _name(name: str) -> str:
 
 def _select(definition: Definition, plan: Plan) -> Sql:
     """Select the candidates: rows with the keys, unreadable rows, pending rows, and perhaps all rows."""
-    number = f"(SELECT serving ->> 0 FROM {INDEXES} WHERE id = {definition.id} AND version = %s)"
-    entries = f"{ENTRIES} AS entry CROSS JOIN json_each(entry.pks) AS pk WHERE entry.number = {number} AND entry.key"
-    often = f" GROUP BY 1 HAVING count(*) >= {plan.least}" if plan.least > 1 else ""
-    serves = f"{number} NOT NULL AND {HAS_TRIGGERS.replace('?', '%s')}"
-    parts = (
-        f"SELECT pk.value FROM json_each(%s) AS wanted CROSS JOIN {entries}"
-        f" BETWEEN wanted.value ->> 0 AND wanted.value ->> 1{often}",
-        f"SELECT pk.value FROM {entries} = '{UNREADABLE}'",
-        f"SELECT pk FROM {PENDING} WHERE id = {definition.id}",
-        f"SELECT * FROM (SELECT {_name(definition.pk)} FROM {_name(definition.table)} LIMIT iif({serves}, 0, -1))",
+    serving = f"(SELECT serving ->> 0 FROM {INDEXES} WHERE id = {definition.id} AND version = %s)"
+    number = serving, [definition.version]
+    entries = f"{ENTRIES} AS entry CROSS JOIN json_each(entry.pks) AS pk WHERE entry.number = {{0}} AND entry.key"
+    in_range = "BETWEEN wanted.value ->> 0 AND wanted.value ->> 1"
+    listed = f"SELECT pk.value FROM json_each({{1}}) AS wanted CROSS JOIN {entries} {in_range}"
+    found, rarest = (fill(listed, number, ("%s", [json.dumps(each)])) for each in (plan.ranges, plan.rarest))
+    if plan.size > 4 * plan.rows:  # filtering costs less than grouping
+        found = fill("{0} AND pk.value IN ({1})", found, rarest)
+    if plan.least > 1:
+        found = fill(f"{{0}} GROUP BY 1 HAVING count(*) >= {plan.least}", found)
+    return fill(
+        f"{{1}} UNION ALL SELECT pk.value FROM {entries} = '{UNREADABLE}'"
+        f" UNION ALL SELECT pk FROM {PENDING} WHERE id = {definition.id}"
+        " UNION ALL SELECT * FROM ({2} LIMIT iif({0} NOT NULL AND {3}, 0, -1))",
+        number,
+        found,
+        (f"SELECT {_name(definition.pk)} FROM {_name(definition.table)}", []),
+        (HAS_TRIGGERS.replace("?", "%s"), list(definition.triggers.values())),
     )
-    return " UNION ALL ".join(parts), [
-        json.dumps(plan.ranges),
-        *[definition.version] * 3,
-        *definition.triggers.values(),
-    ]

@@ -28,10 +28,10 @@ FEW_ROWS: Final = 200
 """A number of candidates that slows no query noticeably."""
 _SLOW: Final = 30
 """The number of candidates that can be listed in the time of one test in Python."""
-_FETCH: Final = 10
+_FETCH: Final = 20
 """The same for the time in which a row is fetched."""
 _STEPS_PER_ROW: Final = 15
-_FEW_ENTRIES: Final = 64
+_FEW_ENTRIES: Final = 200
 _SIZES: Final = f"""SELECT json_group_array((
     SELECT iif(count(*) < ?1, total(count), 9e999) FROM (
         SELECT count FROM {ENTRIES}
@@ -41,15 +41,19 @@ _SIZES: Final = f"""SELECT json_group_array((
 
 
 class Plan(NamedTuple):
-    """The candidates, at most so many ``rows``, that occur at ``least`` so often in ``ranges`` of this ``size``."""
+    """The candidates, at most so many ``rows``, that occur at ``least`` so often in ``ranges`` of this ``size``.
+
+    Each candidate occurs in one of the ``rarest`` ranges.
+    """
 
     ranges: list[Range]
     least: int
     size: float
     rows: float
+    rarest: list[Range]
 
 
-_SCAN: Final = Plan([], 0, inf, inf)
+_SCAN: Final = Plan([], 0, inf, inf, [])
 
 
 class Planner:
@@ -135,7 +139,7 @@ def _ranges(need: Need | Range) -> Iterator[Range]:
 def _chosen(need: Need | Range, sizes: Mapping[Range, float], cost: int) -> Plan:
     """Return the best plan, if testing a row takes as long as reading ``cost`` primary keys from the entries."""
     if isinstance(need, Range):
-        return Plan([need], 1, sizes[need], sizes[need])
+        return Plan([need], 1, sizes[need], sizes[need], [need])
     if not 0 < need.least <= len(need.parts):
         return _SCAN
     parts = sorted((_chosen(part, sizes, cost) for part in need.parts), key=lambda plan: plan.size)
@@ -151,4 +155,6 @@ def _chosen(need: Need | Range, sizes: Mapping[Range, float], cost: int) -> Plan
         chosen.append(part)
         expected /= 2 if spare else 8
     least = sum(sorted(part.least for part in chosen)[: len(chosen) - spare])
-    return Plan([each for part in chosen for each in part.ranges], least, sum(part.size for part in chosen), rows)
+    ranges = [each for part in chosen for each in part.ranges]
+    rarest = [each for part in parts[: spare + 1] for each in part.rarest]
+    return Plan(ranges, least, sum(part.size for part in chosen), rows, rarest)
