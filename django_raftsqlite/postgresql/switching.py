@@ -19,6 +19,7 @@ from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
 from .constraints import DEFERRABLE_HINT, deferrable_faults
 from .containers import is_array
+from .inverted.catalog import is_stub
 from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions, stored_compatibility
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 
@@ -142,6 +143,8 @@ class Table:
         self._checks: dict[str, str] = {}
         self._indexes: dict[str, Any] = {}
         for each in (*meta.indexes, *meta.constraints):
+            if connection.compatibility != "postgresql" and is_stub(self._others.get(each.name, "")):
+                continue  # plain SQLite can keep it, but may not understand Django's SQL for such an index
             if isinstance(each, models.CheckConstraint):
                 if _normalized(each.constraint_sql(model, editor)) not in written:
                     self._checks[each.name] = each._get_check_sql(model, editor)  # type: ignore[attr-defined]

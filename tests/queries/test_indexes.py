@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -43,6 +44,7 @@ from tests.support.seeds import SOAK, choose_seed
 
 from .databases import as_default
 from .indexed import SMALL, History, compare, create, document_model, model_with, run
+from .test_contrib_checks import SWITCH, site
 from .test_replication import ROOT, SETTINGS
 from .test_upgrade import node_that_speaks
 
@@ -427,6 +429,48 @@ def test_a_dump_has_neither_the_tables_nor_the_triggers(node: Gateway, posts: An
             plain.execute(f"{script}; UPDATE indexed_post SET tags = '[]'").fetchall()
 
 
+def test_the_commands_build_name_and_remove_indexes(tmp_path: Path) -> None:
+    project = site(tmp_path, NOTES)
+    old = 'DATABASES["old"] = {**DATABASES["default"], "NAME": "old.sqlite3"}'
+    project.use("on", SWITCH, old, 'MIGRATION_MODULES = {"shop": None}')
+    said = project.shell(COMMANDS).split("====")
+    assert "building the index words: 50 rows" in said[0]
+    assert "The index parts is not built" in said[1] and "building" not in said[1]
+    assert "building the index parts" in said[2] and "not built" not in said[2]
+    project.use("off", 'MIGRATION_MODULES = {"shop": None}')
+    project.shell(f"{MANAGE}manage('raft compatibility'); manage('raft backup plain.sqlite3')")
+    with closing(sqlite3.connect(tmp_path / "plain.sqlite3")) as plain:
+        assert plain.execute("UPDATE shop_note SET text = 'plain'").rowcount == 50
+        assert INVERTED not in "".join(plain.iterdump())
+
+
+NOTES = """
+from django.contrib.postgres.search import SearchVector
+class Note(models.Model):
+    text = models.TextField()
+    class Meta:
+        indexes = [
+            indexes.GinIndex(SearchVector("text", config="english"), name="words"),
+            indexes.GinIndex(indexes.OpClass("text", "gin_trgm_ops"), name="parts", fastupdate=False),
+        ]
+"""
+MANAGE = "from django.core.management import call_command; manage = lambda line: call_command(*line.split())\n"
+COMMANDS = f"""{MANAGE}
+from django.db import connection as db
+manage("migrate --run-syncdb"), manage("migrate --run-syncdb --database old")
+Note.objects.using("old").bulk_create(Note(text=f"word{{n}}") for n in range(50))
+manage("raft copy --from old --to default --yes")
+found = Note.objects.filter(text__search="word7")
+assert found.get() and "{INVERTED}" in found.explain()
+assert db.connection.batchable_statement("UPDATE shop_note SET text = ''", (), db.connection.schema())
+print("====")
+db.cursor().execute("DROP INDEX parts").execute("CREATE INDEX parts ON shop_note ((0)) WHERE 0")
+manage("migrate"), manage("raft status")
+print("====")
+manage("raft compatibility"), manage("raft status")
+"""
+
+
 # ---- upkeep
 
 
@@ -472,3 +516,14 @@ def test_the_upkeep_begins_by_itself_and_ends_when_idle(posts: Any, cause: str, 
     posts.create(tags=[]) if cause == "a write" else tagged(posts, "new")
     wait_until("the thread has ended", lambda: not is_running(), 30)
     assert catalog.stored(run)[0].pending(run) == 0
+
+
+def test_the_upkeep_does_not_queue_behind_a_long_transaction(node: Gateway, posts: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(upkeep, "BRIEF_SECONDS", 0)
+    monkeypatch.setattr(upkeep, "COUNT_SECONDS", 0)
+    posts.filter(pk__lte=150).update(tags=["new"])
+    with transaction.atomic():
+        connection.connection.keep_turn()
+        posts.create(tags=[])
+        with pytest.raises(TransactionConflict, match="a long transaction"):
+            upkeep.Upkeep(node)._work()

@@ -48,6 +48,11 @@ def stub_condition(terms: Sequence[Term]) -> str:
     return STUB_MARK + apsw.format_sql_value(described.replace("%", "\\u0025"))  # Django interprets a %
 
 
+def is_stub(sql: str) -> bool:
+    """Return whether a statement creates an index without entries, with or without terms."""
+    return STUB_MARK in sql or sql.endswith("((0)) WHERE 0")
+
+
 @dataclass(frozen=True)
 class Definition:
     """A term of a table whose primary key is the column ``pk``. ``generated`` says that one of its columns is so."""

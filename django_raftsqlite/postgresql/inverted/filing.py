@@ -10,7 +10,8 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 import apsw
 
@@ -57,7 +58,8 @@ WHERE (number, key, place) IN (SELECT number, key, place FROM {ENTRIES} WHERE nu
 _dump: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
-class Step(NamedTuple):
+@dataclass(frozen=True)
+class Step:
     """The filing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next."""
 
     index: Index

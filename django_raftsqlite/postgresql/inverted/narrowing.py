@@ -98,7 +98,9 @@ class _IndexedLookup:
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         sql, params = compiler.compile(self._lookup)
         columns = columns_of(self._lookup.lhs)
-        source = compiler.query.alias_map.get(columns[0].alias) if columns and all(map(is_column, columns)) else None
+        if not columns or not all(map(is_column, columns)):
+            return sql, params
+        source = compiler.query.alias_map.get(columns[0].alias)
         if type(source) in {BaseTable, Join} and source.table_name == columns[0].target.model._meta.db_table:
             node = Gateway.behind(connection)
             with suppress(Error), node.reading() as reader:  # the query itself reports a node that cannot be read
