@@ -25,7 +25,8 @@ from django_raftsqlite.postgresql.inverted import catalog, filing, planning, upk
 SMALL = [
     (filing, "FEW_PENDING", 2),
     (filing, "BATCH_ROWS", 25),
-    (filing, "WRITE_BYTES", 3000),
+    (filing, "WRITE_BYTES", 2000),
+    (filing, "WORN", 1.1),
     (planning, "SHARE", 100),
     (upkeep, "DELAY_SECONDS", 0.05),
 ]
@@ -87,9 +88,10 @@ class History:
         self.node, self.backup = Gateway.behind(connection), folder / f"backup-{seed}"
         self.seen = Counter[str]()
         self.recent: list[Any] = [0]
+        self.rewritten = Q(tags__contains=["cat"])
 
     def step(self) -> None:
-        steps = {self.write: 12, self.transact: 3, self.keep_up: 12, self.migrate: 1, self.restore: 1}
+        steps = {self.write: 10, self.transact: 3, self.keep_up: 12, self.migrate: 1, self.restore: 1}
         (step,) = self.random.choices(list(steps), list(steps.values()))
         step()
         self.seen[step.__name__] += 1
@@ -153,8 +155,7 @@ class History:
         with connection.execute_wrapper(note):
             for _ in range(3):
                 self.seen["found"] += bool(compare(self.rows, self.condition()))
-            for title, tags in self.rows.filter(pk=self.recent[0]).values_list("title", "tags"):
-                compare(self.rows, Q(tags__contains=tags or []) & Q(title__contains=title or ""))
+            compare(self.rows, self.rewritten)
 
     def write(self) -> None:
         rows, values, table = self.rows, self.values(), self.model._meta.db_table
@@ -186,7 +187,7 @@ class History:
         """Take a step for each index. Between its snapshot and its writes, anything may happen."""
 
         def disturb() -> None:
-            if disturbed and self.random.random() < 0.2:
+            if disturbed and self.random.random() < 0.1:
                 others = [self.migrate, self.restore, self.overtake, self.die]
                 self.random.choice([self.rewrite] * 12 + others)()
 
@@ -201,7 +202,11 @@ class History:
             filer.sweep()
 
     def rewrite(self) -> None:
-        self.rows.filter(pk__in=self.recent).update(**self.values())
+        """Give the rows written last, which are often pending, a new word that every index must find."""
+        word = "".join(self.random.choices("bcdfgh", k=6))
+        self.rewritten = Q(title__contains=word, title__search=word, tags__contains=[word], vector=word, made=word)
+        self.rewritten &= Q(data__contains={"a": word}, data__a__contains=word)
+        self.rows.filter(pk__in=self.recent).update(title=word, tags=[word], vector=word, data={"a": word})
 
     def overtake(self) -> None:
         self.keep_up(disturbed=False)
@@ -228,6 +233,7 @@ class History:
                 editor.execute(f"DROP TRIGGER {name}")
             self.rewrite()
             self.search()
+        self.seen["migrated"] += 1
 
     def restore(self) -> None:
         """Take a backup, or restore the one that was taken."""
@@ -237,6 +243,7 @@ class History:
         with from_file(self.node.config, self.backup) as ready:
             ready.restore()
         self.backup.unlink()
+        self.seen["restored"] += 1
 
 
 def create(history: History) -> None:

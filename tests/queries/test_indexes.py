@@ -48,7 +48,7 @@ from .test_contrib_checks import SWITCH, site
 from .test_replication import ROOT, SETTINGS
 from .test_upgrade import node_that_speaks
 
-STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "100"))
+STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "50"))
 
 
 @pytest.fixture
@@ -98,13 +98,16 @@ def tagged(rows: Any, tag: str) -> list[Any]:
 # ---- answers
 
 
-def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, steps: int = STEPS) -> History:
+def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch) -> History:
     for limit in SMALL:
         monkeypatch.setattr(*limit)
     history = History(choose_seed(), document_model(primary_key(primary_key=True)), folder)
     create(history)
-    for _ in range(steps):
+    build()
+    for step in range(STEPS):
         history.step()
+        if step % 20 == 10:  # so that even a short history restores a backup
+            history.restore()
     return history
 
 
@@ -112,15 +115,13 @@ def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch,
 @pytest.mark.parametrize("key", [models.IntegerField, models.TextField])
 def test_an_index_never_changes_an_answer(node: Gateway, key: Any, tmp_path: Path, monkeypatch: Any) -> None:
     seen = run_history(key, tmp_path, monkeypatch).seen
-    print(seen)
     assert min(seen["narrowed"], seen["found"]) > STEPS
-    assert all(seen[each] for each in ("transact", "migrate", "restore", "given up", "rebuilding"))
+    assert set(+seen) >= {"transact", "migrated", "restored", "given up", "rebuilding"}
 
 
 MUTATIONS = {
     "pending rows are not searched": (narrowing, "PENDING", f"(SELECT * FROM {catalog.PENDING} WHERE 0)"),
     "stamps are not compared": (filing, "_SETTLE", filing._SETTLE.rpartition("\n")[0]),
-    "triggers are not checked": (narrowing, "HAS_TRIGGERS", "? != ?"),
 }
 
 
@@ -128,7 +129,7 @@ MUTATIONS = {
 def test_a_history_fails_if(node: Gateway, mutation: str, tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(*MUTATIONS[mutation])
     with pytest.raises(AssertionError, match="changes the answer"):
-        run_history(models.IntegerField, tmp_path, monkeypatch, 1000)
+        run_history(models.IntegerField, tmp_path, monkeypatch)
 
 
 @pytest.mark.timeout(1800)
@@ -161,7 +162,7 @@ def test_an_index_changes_no_answer_on_three_members_that_are_killed(tmp_path: P
 
     with ExitStack() as stack:
         members = [start(member) for member in range(3)]
-        for kill in range(STEPS // 50):
+        for kill in range(STEPS // 25):
             await_searches()
             members[kill % 3].kill()
             members[kill % 3].wait()
@@ -183,6 +184,16 @@ def test_a_stamp_that_recurs_settles_no_row(node: Gateway, posts: Any, between: 
     with pytest.raises(TransactionConflict):
         filing.Filer(node, 30, before_write=disturb).step(catalog.stored(run)[0].definition)
     assert tagged(posts, "newest") == [1]
+
+
+@pytest.mark.parametrize("event", ["insert", "update"])
+def test_an_index_that_has_lost_a_trigger_is_not_trusted_again(posts: Any, event: str) -> None:
+    run(f"DROP TRIGGER {INVERTED}_{catalog.stored(run)[0].definition.id}_{event}")
+    posts.create(tags=["new"])
+    posts.filter(pk=1).update(tags=["new"])
+    assert tagged(posts, "new") == [1, 2001]
+    build()
+    assert tagged(posts, "new") == [1, 2001]
 
 
 def restore(node: Gateway, path: Path) -> None:

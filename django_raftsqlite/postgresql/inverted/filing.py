@@ -36,7 +36,7 @@ WORN: Final = 1.4
 _ENTRY_BYTES: Final = 700
 """The usual size of a full entry. SQLite would read an entry that overflows its page in each comparison."""
 _ENTRY_OVERHEAD: Final = 20
-_ATTEMPTS: Final = 20
+_ATTEMPTS: Final = 5
 _PAGE_ROWS: Final = 500
 _PAGE_BYTES: Final = 128 * 1024
 
@@ -222,7 +222,6 @@ class Filer:
                     if not left:
                         raise
                     connection.rollback()
-            connection.timeout = self._node.config.timeout
             yield connection
 
 

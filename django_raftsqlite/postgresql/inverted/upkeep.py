@@ -33,7 +33,7 @@ DELAY_SECONDS: Final = 1.0
 COUNT_SECONDS: Final = 60.0
 """The least time between two counts of the tables' rows, and between two attempts after an unexpected error."""
 BRIEF_SECONDS: Final = 0.5
-"""The longest wait for the write lease, and the age from which another transaction is left undisturbed."""
+"""The age from which another transaction is left undisturbed."""
 WORK_SECONDS: Final = 0.002
 """The time for which the thread computes before it rests for as long."""
 
@@ -50,7 +50,8 @@ class Upkeep:
 
     def __init__(self, node: Gateway) -> None:
         self._node = node
-        self._filer = Filer(node, BRIEF_SECONDS, self._pause, self._yield_to_writers)
+        # A writer that waits for a whole timeout can get a long statement interrupted.
+        self._filer = Filer(node, node.config.timeout / 2, self._pause, self._yield_to_writers)
         self._mutex = threading.Lock()
         self._closed = threading.Event()
         self._thread: threading.Thread | None = None
