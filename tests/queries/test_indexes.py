@@ -538,3 +538,8 @@ def test_the_upkeep_does_not_queue_behind_a_long_transaction(node: Gateway, post
         posts.create(tags=[])
         with pytest.raises(TransactionConflict, match="a long transaction"):
             upkeep.Upkeep(node)._work()
+
+
+def test_no_write_of_the_upkeep_reads_a_whole_index(node: Gateway, posts: Any) -> None:
+    assert "(number=? AND key<?)" in str(node.rows(f"EXPLAIN QUERY PLAN {filing._SWEEP}", (1,)))
+    assert "(id=? AND pk=?)" in str(node.rows(f"EXPLAIN QUERY PLAN {filing._SETTLE}", (1, "[]")))

@@ -52,8 +52,11 @@ _DEAD_NUMBER: Final = f"""WITH RECURSIVE numbers(number) AS (
     UNION ALL
     SELECT (SELECT min(number) FROM {ENTRIES} WHERE number > numbers.number) FROM numbers WHERE number NOT NULL
 ) SELECT number FROM numbers WHERE number NOT NULL AND {_IS_DEAD} LIMIT 1"""
-_SWEEP: Final = f"""DELETE FROM {ENTRIES}
-WHERE (number, key, place) IN (SELECT number, key, place FROM {ENTRIES} WHERE number = ({_DEAD_NUMBER}) LIMIT ?)"""
+_SWEEP: Final = f"""WITH dead AS MATERIALIZED (
+    SELECT number, key, place FROM {ENTRIES} WHERE number = ({_DEAD_NUMBER}) ORDER BY key, place LIMIT ?
+) DELETE FROM {ENTRIES}
+WHERE number = (SELECT number FROM dead) AND key <= (SELECT max(key) FROM dead) AND place IN (SELECT place FROM dead)
+"""
 
 _dump: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
