@@ -25,8 +25,8 @@ class Post(models.Model):
     tags = fields.ArrayField(models.TextField())
 
     class Meta:
-        indexes = [indexes.GinIndex(fields=["tags"], name="by_tag"), indexes.HashIndex("title", name="hashed")]
-        indexes += [indexes.SpGistIndex(fields=["title"], opclasses=["text_ops"], name="radix")]
+        indexes = [indexes.GinIndex(fields=["tags"], name="by_tag"), indexes.HashIndex("title", name="hashed"),
+                   indexes.SpGistIndex(fields=["title"], opclasses=["text_ops"], name="radix")]
 """
 REFUSED = """
 class Period(fields.DateRangeField):
