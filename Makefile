@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party django-redis http-clients storages clean
+.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party orm-packages django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -213,6 +213,9 @@ schemas: $(INSTALLED)  ## The migrations of Wagtail and contrib: the same schema
 third-party: $(INSTALLED)  ## The tests of Django REST framework, django-filter, channels_redis and five task packages on this backend, and Django's and Wagtail's tests of files. Needs Python 3.12, too.
 	$(BIN)/python -m tests.django_suite.third_party
 	$(BIN)/python -m tests.django_suite.uploads
+
+orm-packages: $(INSTALLED)  ## The tests of ten packages that extend the ORM, beside PostgreSQL: PACKAGES="django-cte". Needs Debian's apt.
+	$(BIN)/python -m tests.django_suite.orm_packages $(PACKAGES)
 
 django-redis: $(INSTALLED)  ## The tests of django-redis's everyday methods, on GroupCache.
 	$(BIN)/python -m tests.django_suite.django_redis

@@ -167,6 +167,30 @@ class Environment:
             stamp.write_text(digest.hexdigest())
 
 
+def debian_source(package: str, version: str) -> Path:
+    """Return the folder of a package's original source in Debian 13, which apt fetches from this machine's mirror."""
+    state = CACHE / "debian"
+    folder = state / f"{package}_{version}"
+    if not folder.exists():
+        ask = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+        mirrors = subprocess.check_output(ask, text=True).split() if shutil.which("apt-get") else []
+        if not mirrors:
+            raise Missing(f"the source of {package} needs a Debian machine on which `apt-get update` has run")
+        (state / "lists" / "partial").mkdir(parents=True, exist_ok=True)
+        keys = "/usr/share/keyrings/debian-archive-keyring.gpg"
+        (state / "sources.list").write_text(f"deb-src [signed-by={keys}] {mirrors[0]} trixie main\n")
+        # The machine's own lists of packages stay as they are.
+        apt = ["apt-get", f"-oDir::Etc::sourcelist={state}/sources.list", "-oDir::Etc::sourceparts=-"]
+        apt += [f"-oDir::State::lists={state}/lists", f"-oDir::Cache={state}"]
+        run(*apt, "update")
+        run("env", "--chdir", state, *apt, "source", "--download-only", "--tar-only", package)
+        if not (archive := state / f"{folder.name}.orig.tar.gz").exists():
+            raise Missing(f"Debian 13 no longer has version {version} of {package}; see {state}")
+        with tarfile.open(archive) as opened:
+            extract_all(opened, folder)
+    return next(folder.iterdir())
+
+
 def _unpacked(folder: Path, name: str) -> Path | None:
     found = sorted(
         (path for path in folder.glob(name) if path.is_dir()),

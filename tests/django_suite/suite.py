@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,8 +20,8 @@ OVERLAY = Path(__file__).resolve().parent / "overlay"
 class Way:
     """The database setup of a run.
 
-    ``engine`` is "ours" or "sqlite3". With "ours", the tests run on a single node, on a follower in a cluster of
-    ``nodes`` members, or ``attached`` to a host process.
+    ``engine`` is "ours", "sqlite3" or "postgresql". With "ours", the tests run on a single node, on a follower in a
+    cluster of ``nodes`` members, or ``attached`` to a host process.
     """
 
     engine: str = "ours"
@@ -31,8 +31,8 @@ class Way:
     compatibility: str = ""
 
     def __str__(self) -> str:
-        if self.engine == "sqlite3":
-            return "sqlite3"
+        if self.engine != "ours":
+            return self.engine
         where = "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
         where = "attached to a host process" if self.attached else where
         return ", ".join(filter(None, (where, self.isolation_level, self.compatibility)))
@@ -65,17 +65,19 @@ def run_tests(
     *,
     output: Path | None = None,
     path: Sequence[Path] = (),
+    more: Mapping[str, str] | None = None,
 ) -> Report:
     """Run ``command`` with the environment's Python in ``cwd``, and return the report of the overlay's runner.
 
     ``output`` is a file that receives the command's output instead of the terminal. ``path`` lists more folders to
-    import from. Raise Missing if the command writes no report.
+    import from, and ``more`` has more environment variables. Raise Missing if the command writes no report.
     """
     with tempfile.TemporaryDirectory(prefix="raftsuite-") as name:
         folder = Path(name)
         variables = {
             **{key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "RAFTSQLITE_"))},
             **way.environment(folder),
+            **(more or {}),
             # Test databases are created here, so none is left behind, however the suite ends.
             "TMPDIR": str(folder),
             "PYTHONPATH": os.pathsep.join(map(str, (OVERLAY, *path))),

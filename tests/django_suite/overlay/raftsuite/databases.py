@@ -1,7 +1,8 @@
-"""``DATABASES`` for a run, as ``RAFTSUITE_ENGINE`` says: ``sqlite3``, ``ours``, or ``group`` (a real group)."""
+"""``DATABASES`` for a run, as ``RAFTSUITE_ENGINE`` says: ``sqlite3``, ``postgresql``, ``ours`` or ``group``."""
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,10 @@ ENGINES = {"sqlite3": "django.db.backends.sqlite3", "ours": "django_raftsqlite",
 
 def databases(*aliases: str) -> dict[str, dict[str, Any]]:
     """The aliases; on our engine each has a file of its own, which only its tests' copy is ever opened of."""
+    if os.environ["RAFTSUITE_ENGINE"] == "postgresql":
+        server = json.loads(os.environ["RAFTSUITE_POSTGRESQL"])
+        name = server["NAME"]  # the template gives the tests' databases its locale
+        return {alias: {**server, "TEST": {"NAME": f"{name}_{alias}", "TEMPLATE": name}} for alias in aliases}
     engine = ENGINES[os.environ["RAFTSUITE_ENGINE"]]
     if engine == ENGINES["sqlite3"]:
         return {alias: {"ENGINE": engine} for alias in aliases}

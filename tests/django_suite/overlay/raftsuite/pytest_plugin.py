@@ -66,7 +66,7 @@ class _Outcomes:
             "engine": connection.settings_dict["ENGINE"],
             "django": django.get_version(),
             "python": ".".join(map(str, sys.version_info[:3])),
-            "sqlite": ".".join(map(str, connection.Database.sqlite_version_info)),
+            "sqlite": ".".join(map(str, getattr(connection.Database, "sqlite_version_info", ()))),
             "tests": len(self.tests),
             "ran": len(self.tests),
             "seconds": round(time.perf_counter() - self.started, 1),

@@ -14,7 +14,7 @@ from unittest.suite import _ErrorHolder  # type: ignore[attr-defined]
 
 import django
 from django.db import connections
-from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteDatabaseFeatures
+from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
 from django.test import TestCase, TransactionTestCase
 from django.test.runner import DiscoverRunner
 from django.test.utils import iter_test_cases  # type: ignore[attr-defined]
@@ -63,7 +63,7 @@ class Runner(DiscoverRunner):
             "engine": connection.settings_dict["ENGINE"],
             "django": django.get_version(),
             "python": ".".join(map(str, sys.version_info[:3])),
-            "sqlite": ".".join(map(str, connection.Database.sqlite_version_info)),
+            "sqlite": ".".join(map(str, getattr(connection.Database, "sqlite_version_info", ()))),
             "tests": total,
             "ran": result.testsRun,
             "seconds": round(seconds, 1),
@@ -82,8 +82,10 @@ class Runner(DiscoverRunner):
 
 def _own_reasons() -> list[str]:
     """The reasons for which the engine's features skip tests, without those that Django's own SQLite backend has."""
+    if connections["default"].vendor != "sqlite":
+        return []
     features: Any = connections["default"].features
-    builtin: Any = SQLiteDatabaseFeatures
+    builtin: Any = SQLiteDatabaseWrapper.features_class
     theirs = builtin.django_test_skips.func(features)
     return sorted(set(features.django_test_skips) - set(theirs))
 
