@@ -61,7 +61,7 @@ def of_caches() -> Iterator[checks.CheckMessage]:
 
 def is_a(path: str, kind: type) -> bool:
     """Return whether a dotted path names that class or a subclass of it."""
-    with suppress(ImportError):  # which Django says itself
+    with suppress(Exception):  # Django reports a class that cannot be imported, if the site ever needs it
         found = import_string(path)
         return isinstance(found, type) and issubclass(found, kind)
     return False

@@ -263,3 +263,9 @@ def test_uploads_on_one_of_several_machines_are_warned_about(
     local = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
     with override_settings(MEDIA_ROOT=tmp_path, STORAGES=local):
         assert ids(site_checks.of_uploads({"default": configuration})) == found
+
+
+def test_a_middleware_that_fails_at_import_does_not_stop_the_checks() -> None:
+    needs_its_app = "django.contrib.redirects.middleware.RedirectFallbackMiddleware"
+    with override_settings(MIDDLEWARE=[needs_its_app], SESSION_ENGINE="django.contrib.sessions.backends.db"):
+        assert ids(check_settings()) == []
