@@ -15,6 +15,7 @@ from django.db.models import Count, F, Func, Q, Value, Window
 from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Cast, Coalesce, JSONArray, JSONObject, Rank
+from django.utils.encoding import force_str
 
 from .databases import Databases, as_default
 from .models import Model
@@ -213,3 +214,11 @@ def test_an_operator_of_postgresql_is_refused(databases: Databases) -> None:
     merged = CombinedExpression(F("data"), "||", F("data"), models.JSONField())
     with as_default(databases.here), pytest.raises(NotSupportedError, match=r"operator \|\| on JSON"):
         list(Paper.objects.values_list(merged))
+
+
+def test_a_profiler_can_store_a_comparison_with_its_parameters(databases: Databases) -> None:
+    def record() -> Any:
+        sql, params = Paper.objects.filter(data__size__gt=5).query.sql_with_params()
+        return Paper.objects.filter(title=sql % tuple(map(force_str, params))).count()  # the text of django-silk
+
+    databases.same(record, Paper)

@@ -142,7 +142,9 @@ def _sort_key(value: Any, node: Any, compiler: Any) -> Sql:
     field = field_of(node.lhs)
     if hasattr(value, "as_sql"):
         return fill(f"{prefix(field)}_order({{0}})", _operand(value, node, compiler))
-    return parameter(computed(jsonb.order if is_json(field) else arrays.order, _text_of(value, node, compiler)))
+    key = computed(jsonb.order if is_json(field) else arrays.order, _text_of(value, node, compiler))
+    # A key contains NUL, so profilers such as django-silk could not store it as a parameter's text.
+    return parameter(None) if key is None else (f"X'{key.hex()}'", [])
 
 
 @translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
