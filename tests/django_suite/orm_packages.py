@@ -21,8 +21,8 @@ from .verdict import Baseline, Report, compare
 UNITTEST = ("-m", "django", "test", "--noinput")
 PLAIN_PYTEST = (*PYTEST, "--config-file=/dev/null", "--rootdir=.", "--confcutdir=.", "--tb=short")
 REQUIREMENTS = """
-    Django==5.2.* psycopg[binary] pytest pytest-django django-cte==4.0.0 dj-database-url django-crispy-forms django-js-asset
-    django-stubs-ext djangorestframework model-bakery parameterized pillow pytz time-machine
+    Django==5.2.* psycopg[binary] pytest pytest-django django-cte==4.0.0 dj-database-url django-crispy-forms
+    django-js-asset django-stubs-ext djangorestframework model-bakery parameterized pillow pytz time-machine
 """
 
 
@@ -69,11 +69,22 @@ PACKAGES = {
         "3.7.4", "tests/settings.py", (*UNITTEST, "tests"), "python-django-ordered-model"
     ),
     "django-polymorphic": Package(
-        "4.0.0", "polymorphic_test_settings.py", (*PLAIN_PYTEST, "polymorphic/tests"), "django-polymorphic"
+        "4.0.0",
+        "polymorphic_test_settings.py",
+        (*PLAIN_PYTEST, "polymorphic/tests"),
+        "django-polymorphic",
+        explained={
+            "::test_non_polymorphic_parent": "we enforce the model's max_length, 22, but its migration has 255"
+        },
     ),
-    "django-safedelete": Package("1.5.0", "safedelete/tests/settings.py", (*PLAIN_PYTEST, "--no-migrations", "safedelete")),
+    "django-safedelete": Package(
+        "1.5.0", "safedelete/tests/settings.py", (*PLAIN_PYTEST, "--no-migrations", "safedelete")
+    ),
     "django-taggit": Package("6.1.0", "tests/settings.py", (*UNITTEST, "tests"), "django-taggit"),
-    "django-treebeard": Package("7.0.3", "tests/settings.py", (*PLAIN_PYTEST, "tests")),
+    # The test that is left out uses no database, and fails by its clock on a busy machine.
+    "django-treebeard": Package(
+        "7.0.3", "tests/settings.py", (*PLAIN_PYTEST, "-k", "not test_large_string", "tests")
+    ),
 }
 
 
