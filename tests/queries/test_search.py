@@ -19,7 +19,7 @@ from django.db.models.functions import Cast, Round
 from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.checks import search as search_checks
-from django_raftsqlite.postgresql.functions.search import configurations
+from django_raftsqlite.postgresql.functions.search import configurations, vectors
 from django_raftsqlite.sqlite.determinism import stemmer
 from tests.support import search_comparison
 
@@ -70,6 +70,23 @@ def test_a_stored_vector_is_matched_exactly_although_sqlite_looks_first(database
         return [(ids(Story.objects.filter(vector=each)), ids(Story.objects.exclude(vector=each))) for each in found]
 
     assert len({str(each) for each in databases.same(search, Story).value}) > 50
+
+
+def test_one_word_is_ranked_exactly_and_calls_python_only_where_it_repeats(databases, monkeypatch):
+    plain = [*(f"é:{place} a:1 ü:2" for place in ("3", "16383A", "12B", "7C")), "a:1", "", None]
+    others = ["é:2", "a:1 é:2A", "a é ü", "a:1 é:2,3A ü:4", "a:1 'b ''é'':2 ':5 'é é':3 éé:4"]
+
+    def ranked(vectors):
+        Story.objects.bulk_create(Story(vector=vector) for vector in vectors)
+        options = [{}, {"weights": [0.3, 0.0, 0.7, 0.9]}, {"cover_density": True}]
+        ranks = [SearchRank(F("vector"), SearchQuery("é", config="simple"), **each) for each in options]
+        return Story.objects.order_by("id").values_list(*ranks)
+
+    databases.same(lambda: ranked(others), Story)
+    seen, find = [], vectors.find
+    monkeypatch.setattr(vectors, "find", lambda text, *term: seen.append(text) or find(text, *term))
+    databases.same(lambda: ranked(plain), Story)
+    assert not [text for text in seen if "'a'" in text]
 
 
 def test_text_is_stored_in_the_form_that_postgresql_gives_a_vector(databases):

@@ -6,18 +6,28 @@ other expressions and lookups are in :mod:`..contrib.search`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
 from django.db import NotSupportedError, ProgrammingError, models
+from django.db.models.expressions import Col
 
 from ..functions.search import QUERY_FUNCTIONS, configurations, queries, ranks, vectors
 from ..translations import Sql, translates
 from . import types
 from .float4 import function_name
-from .sql import Rewritten, argument, call, refusal
+from .rewriting import may_rewrite
+from .sql import Rewritten, argument, call, fill, refusal
 
 _NORMALIZE: Final = {"tsvector": vectors.normalize, "tsquery": queries.normalize}
+_ONE_WORD: Final = re.compile(r"'(\w+)'")
+_RANK_OF_ONE_WORD: Final = (
+    "CASE substr(ltrim(substr({0}, nullif(instr({0}, {1}), 0) + length({1}), 7), '1234567890'), 1, 2)"
+    " WHEN ' ''' THEN {5} WHEN 'A ' THEN {2} WHEN 'B ' THEN {3} WHEN 'C ' THEN {4}"
+    " ELSE iif(instr({0}, {6}) = 0, 0.0, {7}) END"
+)
+"""Most documents have a word at most once. The letter after its position then decides the rank, without Python."""
 
 
 def constant(sql: Sql) -> str | None:
@@ -58,7 +68,7 @@ def _cast(node: Any, compiler: Any) -> Sql | None:
 
 def operand(node: Any, compiler: Any, name: str) -> Sql:
     """Return the argument of a function that takes a "tsvector" or "tsquery"."""
-    if isinstance(node, models.expressions.Col) and types.type_of(node) != types.OTHER:
+    if isinstance(node, Col) and types.type_of(node) != types.OTHER:
         wrapper = "SearchVector" if name == "tsvector" else "SearchQuery"
         raise ProgrammingError(f"{node.target} is not a {name}: pass it through {wrapper}().")
     return cast(node, compiler, name)
@@ -116,13 +126,16 @@ def _weights(node: Any, compiler: Any) -> Sql:
 def _rank(name: str, nodes: list[Any], compiler: Any) -> Sql:
     has_weights = len(nodes) == 4 or (len(nodes) == 3 and types.type_of(nodes[2]).kind not in types.NUMBERS)
     vector, query, *normalization = nodes[has_weights:]
-    return call(
-        f"pg1_{name}",
-        _weights(nodes[0], compiler) if has_weights else ("''", []),
-        operand(vector, compiler, "tsvector"),
-        operand(query, compiler, "tsquery"),
-        argument(normalization[0], compiler) if normalization else ("'0'", []),
-    )
+    weights = _weights(nodes[0], compiler) if has_weights else ("''", [])
+    document, wanted = operand(vector, compiler, "tsvector"), operand(query, compiler, "tsquery")
+    flags = argument(normalization[0], compiler) if normalization else ("'0'", [])
+    sql = call(f"pg1_{name}", weights, document, wanted, flags)
+    word, values = _ONE_WORD.fullmatch(constant(wanted) or ""), constant(weights) if has_weights else ""
+    if not word or values is None or normalization or not isinstance(vector, Col) or not may_rewrite(compiler):
+        return sql
+    rank = ranks.rank if name == "ts_rank" else ranks.rank_by_covers
+    scores = [("%s", [rank(values, f"{word[0]}:1{letter}", word[0], "0")]) for letter in "ABCD"]
+    return fill(_RANK_OF_ONE_WORD, document, ("%s", [f" {word[0]}:"]), *scores, ("%s", [word[1]]), sql)
 
 
 def _of_texts(name: str, nodes: list[Any], compiler: Any) -> Sql:
