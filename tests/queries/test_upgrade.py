@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.db import NotSupportedError, models
+from django.db import DataError, NotSupportedError, models
 from django.db.models import F
 from django.db.utils import ConnectionHandler
 
-from django_raftsqlite.common.protocols import POSTGRESQL_FUNCTIONS_SINCE
+from django_raftsqlite.common.protocols import POSTGRESQL_FUNCTIONS_SINCE, QUICK_REGEX_SINCE
 from django_raftsqlite.node import api
 from django_raftsqlite.node.registry import close_nodes
 from django_raftsqlite.postgresql import compiler
@@ -75,3 +75,19 @@ def test_a_new_clusters_first_write_waits_for_the_protocol(tmp_path: Path) -> No
 def test_a_cluster_that_never_ran_the_previous_release_refuses_such_a_write(tmp_path: Path) -> None:
     with node_that_speaks(1, tmp_path) as connection, pytest.raises(NotSupportedError, match="Start all members"):
         value_of(connection, "CREATE TABLE t AS SELECT pg1_lower('É') AS a")
+
+
+def test_a_write_uses_the_quicker_regular_expressions_only_when_all_members_have_them(tmp_path: Path) -> None:
+    many = Account.objects.filter(name__regex="|".join(rf"\y{number}\y" for number in range(20)))
+    with node_that_speaks(QUICK_REGEX_SINCE - 1, tmp_path) as connection:
+        with connection.schema_editor() as editor:
+            editor.create_model(Account)
+        Account.objects.create(balance=10, name="café 19")
+        assert many.count() == Account.objects.filter(name__regex=r"\y19").update(balance=1) == 1
+        with pytest.raises(DataError, match="too complex"):
+            many.update(balance=2)
+    with node_that_speaks(QUICK_REGEX_SINCE, tmp_path) as connection:
+        eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(7,)], "protocol 7")
+        assert many.update(balance=2) == 1
+        rule = models.CheckConstraint(condition=models.Q(name__iregex=".*a"), name="rule")
+        assert """pg1_regex("name", '.*a', 1)""" in rule.constraint_sql(Account, connection.schema_editor())

@@ -12,11 +12,12 @@ from typing import Any, Final
 from django.db import models
 from django.db.models import functions, lookups
 
-from ..functions import regex, unicode
+from ..functions import quick_regex, unicode
 from ..functions.text import glob_of_text
 from ..translations import Sql, translates
 from . import types
 from .casts import as_text
+from .rewriting import rewritten
 from .sql import Rewritten, argument, by_django, call, fill, ordinary
 from .types import rule_for, type_of
 
@@ -68,8 +69,9 @@ def _lookup(node: Any, compiler: Any) -> Sql | None:
     if name == "regex":
         if constant is not None and "\0" not in constant:
             with compiler.connection.wrap_database_errors:
-                regex.prepared(constant, folds, True)  # an invalid pattern is an error even if no row is tested
-        return fill(f"pg1_regex({{0}}, {{1}}, {folds:d})", lhs, rhs)
+                quick_regex.prepared(constant, folds, True)  # an invalid pattern fails even if no row is tested
+        stored, quick = (call(function, lhs, rhs, (f"{folds:d}", [])) for function in ("pg1_regex", "pg2_regex"))
+        return rewritten(node, compiler, lambda *_: quick) or stored
     if constant is not None and len(constant) <= _MAX_GLOB and (folds or name != "contains"):
         pattern = (
             glob_of_text(unicode.upper(constant)).translate(_case_classes()) if folds else glob_of_text(constant)

@@ -33,6 +33,8 @@ _BOUNDARIES: Final = {"m": r"\b(?=\w)", "M": r"\b(?!\w)", "y": r"\b", "Y": r"(?!
 _LETTERS, _SIGNS = 0x20000, 0xF0000
 """The starts of two large blocks, of ideographs and for private use. Python takes only the first for letters."""
 _MAX_SLACK: Final = 1000
+_COSTLY: Final = re.compile(r"\.[*+]|\\[mMyYwWSD]|\[:")
+"""A gap, a word boundary or a large class. Without any, converting the text would cost more than it saves."""
 
 
 def _split(parts: list[str], separator: str) -> list[list[str]]:
@@ -73,6 +75,8 @@ class _Translator(regex.Translator):
         self._set(self._class("word"))
 
     def _set(self, ranges: Ranges) -> str:
+        if len(ranges) > 1 and self._merged(ranges) == [(0, self._highest)]:  # as in [\s\S]
+            return ANY
         return self._placeholders.setdefault(tuple(ranges), chr(_SIGNS + len(self._placeholders)))
 
     def _boundary(self, letter: str) -> str:
@@ -133,6 +137,8 @@ class _Translator(regex.Translator):
 @lru_cache(maxsize=256)
 def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> regex.Prepared:
     """Do the same as :func:`.regex.prepared`."""
+    if not _COSTLY.search(pattern):
+        return regex.prepared(pattern, ignores_case, only_ascii)
     translator = _Translator(pattern, ignores_case=bool(ignores_case), highest=127 if only_ascii else regex.LAST)
     with suppress(DataError, re.error):
         translated = translator.translate()

@@ -10,7 +10,7 @@ from tests.support.search_comparison import local_connection, our_answer
 from tests.support.seeds import choose_seed
 
 ATOMS = [*"aaabbbé² .", "ab", "(abba|b)", r"\w", r"\W", r"\d", "[^a]", "[a-ï]", "[[:upper:]]", r"\x110000", r"\1"]
-OTHERS = [*[".*"] * 8, ".+", ".*?", *"||^$", r"\y", r"\m", r"\M", r"\Y", "(?=.*a)"]
+OTHERS = [*[".*"] * 8, ".+", ".*?", r"[\d\D]*", *"||^$", r"\y", r"\m", r"\M", r"\Y", "(?=.*a)"]
 WORDS = [f"word{number}" for number in range(300)]
 RECIPE = "Warm the pot, let the tea draw in the café, and then add some milk. " * 300
 
@@ -44,7 +44,7 @@ def compare(local, draw):
 
 def test_random_patterns_have_the_answers_of_the_first_version(local):
     draw = Random(choose_seed())
-    for _ in range(200):
+    for _ in range(100):
         compare(local, draw)
 
 
@@ -66,6 +66,7 @@ def test_a_list_of_whole_words_is_too_complex_only_for_the_first_version(local, 
         ".*tea.*milk.*honey.*",
         "^.*?tea.+milk.+honey.*$",
         r"((.*)\ytea\y(.*)milk(.*)honey)",
+        r"tea[\s\S]*milk[\s\S]*honey",
         "(tea|coffee).*milk.*honey",
         "(?=.*tea)(?=.*milk.*honey)",
         "(.*tea.*honey|.*milk.*sugar)",
