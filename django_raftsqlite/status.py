@@ -5,6 +5,7 @@ Pages and probes of the application, load balancers, orchestrators and health ch
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
@@ -13,6 +14,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from .configuration import configure
 from .configuration.following import followed_by
+from .exceptions import OperationalError
 from .node.process import ProcessNode
 from .node.registry import open_node
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
@@ -32,8 +34,9 @@ __all__ = [
     "why_not_ready",
 ]
 
-Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging", "joining"]
+Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging", "joining", "slow reads"]
 """A reason why a node may not count as ready."""
+SAMPLE_TIMEOUT_SECONDS = 1.0
 
 
 def node_status(using: str = DEFAULT_DB_ALIAS) -> NodeStatus:
@@ -106,7 +109,7 @@ class Demands:
     cluster since its start.
 
     ``leader``
-        It reaches a leader, so that it can write.
+        It reaches a leader, so that it can write, and its current reads are not much slower than the other members'.
     ``max_lag``
         It has applied all but this many of the committed log entries, and reaches a leader, without which it could
         not know.
@@ -115,6 +118,8 @@ class Demands:
         None: within the alias's own ``timeout``.
     ``joined``
         It has its final role in the cluster, so that another machine may be stopped.
+    ``only_reads``
+        It may be stuck if all members are stuck at the same entry, as on full disks, since it then serves reads.
     """
 
     leader: bool = False
@@ -122,6 +127,7 @@ class Demands:
     sync: bool = False
     timeout: float | None = None
     joined: bool = False
+    only_reads: bool = False
 
 
 def why_not_ready(using: str, demands: Demands) -> str | None:
@@ -136,6 +142,9 @@ def why_not_ready(using: str, demands: Demands) -> str | None:
             if awaits_founders(using, status):
                 return None
             why = next(iter(obstacles(status, demands)), None)
+            if why == "slow reads":  # Without visitors, only the probes' reads can show that the node has recovered.
+                with suppress(OperationalError):
+                    node.backend().leasing_barrier(timeout=SAMPLE_TIMEOUT_SECONDS)
             if why is None and demands.sync:
                 timeout = demands.timeout or configure(using, connections[using].settings_dict).node.timeout
                 node.read_barrier(timeout=timeout)
@@ -154,13 +163,16 @@ def obstacles(status: NodeStatus, demands: Demands) -> list[Obstacle]:
     needs_leader = demands.leader or demands.max_lag is not None or demands.sync
     # A follower's own commit index ends with its log, however far ahead the others are.
     committed = max([status["commit_index"], *(each["applied"] or 0 for each in status.get("members", ()))])
+    places = {(bool(each.get("stuck")), each["applied"]) for each in status.get("members", ())}
+    still_reads = demands.only_reads and places == {(True, status["applied_index"])}
     found: dict[Obstacle, bool] = {
         "failed": status["role"] == "failed",
         "suspect": status.get("suspect") is not None,
-        "stuck": status.get("stuck") is not None,
+        "stuck": status.get("stuck") is not None and not still_reads,
         "no leader": needs_leader and not has_leader(status),
         "catching up": not status.get("ready"),
         "lagging": demands.max_lag is not None and committed - status["applied_index"] > demands.max_lag,
         "joining": demands.joined and status["role"] in {"joining", "newcomer"},
+        "slow reads": demands.leader and status.get("slow_reads", False),
     }
     return [obstacle for obstacle, present in found.items() if present]

@@ -112,4 +112,5 @@ def _demands(request: HttpRequest) -> Demands:
         max_lag=None if max_lag is None else int(max_lag),
         sync=sync is not None,
         timeout=timeout,
+        only_reads=not query.keys() & {"leader", "max_lag", "sync"},
     )

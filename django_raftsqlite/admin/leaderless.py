@@ -6,14 +6,12 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, transaction
+from django.db import Error
 from django.http import HttpRequest, HttpResponse
+from django.template.response import TemplateResponse
 
 from ..consistency import reads
-from ..status import aliases, has_leader, node_status
-
-View = Callable[..., HttpResponse]
+from ..web.access import View, keep_session, lacks_leader, outside_transactions
 
 ADVICE = (
     "{why} To see what is wrong, run `manage.py raft status` on one of the machines, or request raft/status with the "
@@ -30,32 +28,19 @@ def seen_without_a_leader(view: View, may_see: Callable[[HttpRequest], bool]) ->
 
     @wraps(view)
     def see(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        lacks_leader = _lacks_leader()
-        if lacks_leader:
-            _keep_session(request)
+        leaderless = lacks_leader()
+        if leaderless:
+            keep_session(request)
         with reads("local"):
             try:
-                if not lacks_leader or may_see(request):
-                    return view(request, *args, **kwargs)
+                if not leaderless or may_see(request):
+                    response = view(request, *args, **kwargs)
+                    if isinstance(response, TemplateResponse):  # Django runs the context processors only later.
+                        response.render = reads("local")(response.render)  # type: ignore[method-assign]
+                    return response
                 why = "The cluster has no leader at the moment, so you cannot log in."
             except Error as error:
                 why = f"Your session cannot be read from the database at the moment: {error}."
         return HttpResponse(ADVICE.format(why=why), status=503, content_type="text/plain; charset=utf-8")
 
-    for alias in aliases():
-        see = transaction.non_atomic_requests(using=alias)(see)
-    return see
-
-
-def _lacks_leader() -> bool:
-    try:
-        return not all(has_leader(node_status(alias)) for alias in aliases())
-    except (Error, ImproperlyConfigured):
-        return True
-
-
-def _keep_session(request: HttpRequest) -> None:
-    """Skip saving the session: with SESSION_SAVE_EVERY_REQUEST, the response would wait for a leader and fail."""
-    session: Any = getattr(request, "session", None)
-    if session is not None:
-        session.save = lambda must_create=False: None  # noqa: ARG005 - Django's signature
+    return outside_transactions(see)

@@ -77,6 +77,7 @@ class Executor:
         self._patient = patient
         self._has_row_locks = False
         self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
+        self._awaited: Base | None = None
         self.timeout = timeout
         self.transaction: Transaction | None = None
         self.begin_word: str | None = None
@@ -655,34 +656,41 @@ class Executor:
         return adapt_all(parameters) or None
 
     def _freshen(self) -> None:
-        if self._seen is not None:
-            seen, self._seen = self._seen, None
-            self._catch_up_with(seen)
         freshness = LOCAL if self._reads is None else self._reads()
+        is_current = freshness.level == "current"
+        if self._seen is not None and (is_current or self._seen is not self._awaited):
+            self._awaited = self._seen  # in an outage, the other levels wait only once
+            if self._catch_up_with(self._seen):
+                self._seen = None
+            elif is_current:
+                freshness = freshness._replace(level="leader")  # no member's visible index covers what scratch showed
         takes_locks = self.transaction is not None and self.transaction.takes_locks
         if takes_locks and freshness.level not in {"request", "current"}:
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)
 
-    def _catch_up_with(self, seen: Base) -> None:
+    def _catch_up_with(self, seen: Base) -> bool:
         """Wait for the outcome of the COMMITs that were under way when a transaction saw them on scratch.
 
-        An empty COMMIT queues behind them. In an outage they are not committed, and the read proceeds without them.
+        An empty COMMIT queues behind them. Return whether the outcome is known.
         """
         applied = read_base(self._readers.idle().connection)
         if applied.lineage != seen.lineage or applied.version >= seen.version:
-            return
+            return True
         deadline = monotonic() + self.timeout
         with suppress(OperationalError):
-            while (left := deadline - monotonic()) > 0 and not self._node.reach(*seen[:2], timeout=left):
+            while (left := deadline - monotonic()) > 0:
+                if self._node.reach(*seen[:2], timeout=left):
+                    return True
                 with suppress(Moved, LeaseLost):
                     session = self._node.begin({}, reason="COMMIT", timeout=left)
                     try:
                         session.commit([], timeout=left)
                     finally:
                         session.rollback()
-                    return
+                    return True
+        return False
 
     def _open_snapshot(self, transaction: Transaction) -> Reader:
         self._freshen()

@@ -496,7 +496,7 @@ class Node(Protocol):
         """
 
     def await_current(self, *, timeout: float) -> None:
-        """Do as :meth:`read_barrier` does, but return at once if a read lease proves that the node has caught up."""
+        """Wait until this node has every write that anybody can have seen. Raises like :meth:`read_barrier`."""
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.
@@ -639,7 +639,7 @@ class Backend(Protocol):
     def read_barrier(self, *, timeout: float) -> None: ...
 
     def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
-        """Pass a read barrier that also asks for a read lease.
+        """Wait as :meth:`Node.await_current` does, and ask for a read lease.
 
         Return the key of the page that shows the lease (0 without a page), and the host's time when the call began.
         """

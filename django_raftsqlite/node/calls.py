@@ -33,6 +33,7 @@ from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .cluster.receipts import Receipts
+from .cluster.slow_reads import SlowReads
 from .cluster.staleness import REFRESH_SHARE
 from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .errors import locked, of_refusal, stuck, unavailable, unknown
@@ -52,6 +53,7 @@ from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
 from .telemetry.measures import Measures
 from .threads import Applied, Latch, Stopped
+from .visibility import Visibility
 
 APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
 ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
@@ -59,6 +61,7 @@ ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is ab
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
 LAST_TURN_SECONDS = 0.1  # how long a transaction may keep its turn when the host is about to exit
 LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
+STUCK_READ_SECONDS = 1.0  # how long a current read on a stuck node waits to learn that no member is ahead
 RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
@@ -100,12 +103,14 @@ class Calls:
     _transactions: Transactions
     _end_requests: EndRequests
     _serving: Serving
+    _visibility: Visibility
     _upkeep: Upkeep
     _report: Report
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
         self._requests = Requests()
+        self._slow_reads = SlowReads()
         self._reserve = Reserve(config.folder)
         self._deadline_clock = DeadlineClock(config.apply_timeout)
         self._opening: set[bytes] = set()
@@ -310,20 +315,44 @@ class Calls:
         return self._call_on_loop(self._serving.availability) or "down"
 
     def read_barrier(self, *, timeout: float) -> None:
-        self._pass_barrier(self._leader_client.barrier, timeout)
+        self._require_health(may_be_stuck=False)
+        self._pass_barrier(self._leader_client.barrier, self._applied.wait, timeout)
 
     def leasing_barrier(self, *, timeout: float) -> tuple[int, float]:
-        began, client = boottime(), self._leader_client
-        self._pass_barrier(client.leasing_barrier if self._lease_page.open() else client.barrier, timeout)
-        return self._lease_page.key, began
+        began, client, page = boottime(), self._leader_client, self._lease_page
+        barrier = client.leasing_barrier if page.open() else client.barrier
+        if page.alone and self._file_health.suspect is None:
+            return page.key, began
+        hindrance = self._applier.stuck
+        self._require_health(may_be_stuck=hindrance is None or self._visibility.may_pass(hindrance.index))
+        give_up = inf if hindrance is None else monotonic() + STUCK_READ_SECONDS
 
-    def _pass_barrier(self, barrier: Callable[[Callable[[int | None], None]], None], timeout: float) -> None:
+        def wait(index: int, left: Callable[[], float]) -> bool:
+            def remaining() -> float:
+                return left() if self._applier.stuck is None else min(left(), give_up - monotonic())
+
+            is_current = self._visibility.wait(index, remaining)
+            self._slow_reads.observe(boottime() - began - 2 * self._driver.distance)  # distance is no defect
+            return is_current
+
+        self._pass_barrier(barrier, wait, timeout)
+        return page.key, began
+
+    def _require_health(self, *, may_be_stuck: bool) -> None:
         if self.view.role == "failed":
             raise self._unavailable("the leader was not asked")
         if self._file_health.suspect is not None:
             raise suspect_node(self._file_health.suspect)
-        if self._applier.stuck is not None:
-            raise stuck(self._applier.stuck)
+        if (hindrance := self._applier.stuck) is not None and not may_be_stuck:
+            raise stuck(hindrance)
+
+    def _pass_barrier(
+        self,
+        barrier: Callable[[Callable[[int | None], None]], None],
+        wait: Callable[[int, Callable[[], float]], bool],
+        timeout: float,
+    ) -> None:
+        """Get the leader's commit index through ``barrier``, and ``wait`` for that index."""
         self._serving.require_leader(NOT_CONFIRMED, timeout)
         began = monotonic()
         # Add twice the network delay between members, because a barrier may have to wait for the one in flight.
@@ -341,7 +370,7 @@ class Calls:
         if index is None:
             self._driver.call(self._leader_client.abandon_barrier, done)
             raise self._unavailable(NOT_CONFIRMED)
-        if not self._applied.wait(index, self._deadline_clock.until(deadline)):
+        if not wait(index, self._deadline_clock.until(deadline)):
             raise self._unavailable(
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
                 f"{self._applied.index}"
@@ -495,7 +524,7 @@ class Calls:
                 f"the node {self.config.address} did not report its status within {self.config.timeout:g} s",
                 "too slow",
             )
-        return {**status, "log_time": self._log_time.now()}
+        return {**status, "log_time": self._log_time.now(), "slow_reads": self._slow_reads.slow}
 
     def figures(self) -> dict[str, Any]:
         return self._measures.to_builtins()

@@ -81,6 +81,8 @@ from .status.report import Report
 from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
 from .telemetry.measures import Measures
+from .visibility import PREFIX as VISIBLE
+from .visibility import Visibility
 
 if TYPE_CHECKING:
     from .backends import Backends
@@ -146,6 +148,7 @@ class HostedNode(Calls):
              has lost data                   a shortage (:mod:`.reopening`)
     =======  ==============================  ===========================================  ================
 
+    A stuck node also serves current reads while no member is ahead of it (:class:`Visibility`).
     A refused write raises :class:`Unavailable`. A stuck node keeps retrying the entry. A suspect node recovers when
     its file is replaced by another member's copy. The attributes ``suspect`` and ``failed`` hold the reasons.
     """
@@ -228,6 +231,9 @@ class HostedNode(Calls):
             clock=self._deadline_clock,
             unavailable=self._unavailable,
             takes_over=bool(backends and backends.may_read),
+        )
+        self._visibility = Visibility(
+            self, driver, machine, applier, note=self._note, page=self._lease_page, member_reports=reports
         )
         self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
         self._protocol = Protocol(address, config.protocols, self, driver, reports, leader=leader)
@@ -314,6 +320,7 @@ class HostedNode(Calls):
             _Part(lambda _: self._member_reports.tick(), REPORT, self._on_report),
             _Part(None, RECEIPTS, self._receipts.on_message),
             _Part(lambda tick: self._serving.tick(tick.view)),
+            _Part(self._tick_reads, VISIBLE, self._visibility.on_message),
             _Part(self._tick_telemetry),
             _Part(lambda tick: self._delays.tick(*tick)),
             _Part(lambda _: self._member_changes.tick(), MEMBERS, self._member_changes.on_message),
@@ -432,6 +439,7 @@ class HostedNode(Calls):
     def progress(self) -> MemberReport:
         report = self._report.progress()
         report["log_time"] = self._log_time.now()
+        report["read_wait"] = self._slow_reads.usual_wait()
         return report
 
     def order_verification(self) -> None:
@@ -552,6 +560,10 @@ class HostedNode(Calls):
         self._preference.tick(*tick, at_work=self._report.at_work() is not None)
         self._update_successors()
         self._driver.allow_promotion(promotable(tick.reports))
+
+    def _tick_reads(self, tick: _Tick) -> None:
+        self._visibility.tick()
+        self._slow_reads.tick(tick.view.members.by_address.keys() - {self.config.address}, tick.reports)
 
     def _tick_telemetry(self, tick: _Tick) -> None:
         version = self._applier.state.base.version

@@ -286,6 +286,7 @@ class NodeStatus(NodeMeasures):
     leader: str | None
     leader_reachable: bool
     leader_silent: bool
+    slow_reads: NotRequired[bool]
     term: int
     election_timeout: float
     commit_index: int

@@ -357,6 +357,9 @@ class Client:
                     f"{counters.get(key)}"
                 )
         self._check_start(counters)
+        if self.simulation.scenario.leases:  # A current read must include what a reader at any level has seen.
+            for key, value in counters.items():
+                self.simulation.history.learn(key, value)
         self.machine.show(counters)
         self.simulation.history.reads += 1
 
@@ -531,7 +534,10 @@ class CurrentReader(Client):
         while not simulation.winding_down:
             simulation.world.sleep(self.random.expovariate(1 / (0.3 if self.random.random() < 0.02 else 0.015)))
             simulation.began(self)
-            self._demanding_read(connection, Freshness("current"), dict(simulation.history.known))
+            committed = simulation.checks.last_committed
+            if self._demanding_read(connection, Freshness("current"), dict(simulation.history.known)):
+                host = self.machine.host
+                simulation.history.early_reads += host is not None and host._applied.index < committed
             simulation.finished(self)
             simulation.history.leased_reads += notes.pop("current_by_lease", 0)
 

@@ -29,6 +29,7 @@ _COUNTED = (
     "unknown",
     "reads",
     "leased",
+    "early",
     "entries",
     "elections",
     "snapshots",

@@ -64,6 +64,7 @@ class Faults:
         simulation.poisons.end()
         for machine in simulation.machines:
             machine.slow_apply = machine.slow_sync = 0.0
+            machine.long_entries.clear()
             machine.hindered = machine.dreads = machine.disk.cramped = False
             machine.disk.broken, machine.disk.full, machine.disk.capacity = None, False, None
             if machine.process is not None:
@@ -192,6 +193,16 @@ class Faults:
     def _slow_apply(self, fault: Fault, machine: Machine) -> None:
         machine.slow_apply = fault.amount * 0.1
         self._later(fault, lambda: setattr(machine, "slow_apply", 0.0))
+
+    def _long_entries(self, fault: Fault, machine: Machine) -> None:
+        """Make the next entries take long everywhere. One member shows them early, and may then lose power."""
+        first, chance = self._simulation.checks.last_committed + 1, self._world.random
+        for index in (first, first + 1):
+            for each in self._simulation.machines:
+                each.long_entries[index] = fault.lasts * chance.uniform(0.6, 1.0), 0.0
+            machine.long_entries[index] = fault.lasts * chance.uniform(0.1, 0.4), chance.choice([0.0, 0.1])
+        if fault.amount < 0.25:
+            self._world.after(fault.lasts / 2, lambda: self.happen(replace(fault, kind="power", lasts=0.005)))
 
     def _hinder(self, fault: Fault, machine: Machine) -> None:
         """Make one member, or all members, temporarily fail to apply entries as if disk space were lacking."""

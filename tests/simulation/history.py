@@ -37,6 +37,7 @@ class History:
         self.reads = 0
         self.demanding_reads = 0
         self.leased_reads = 0
+        self.early_reads = 0  # current reads that did not wait for a committed entry
         self.conflicts = 0
         self.locked = self.written = self.stamped = 0
         self.replaced: dict[int, int] = defaultdict(int)

@@ -16,7 +16,7 @@ from django_raftsqlite.node.host import STOP_TIMEOUT_SECONDS, HostedNode
 from django_raftsqlite.node.threads import Stopped
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.errors import Distrust, NodeFault
+from django_raftsqlite.sqlite.errors import Distrust, NodeFault, NotBatchable
 from django_raftsqlite.sqlite.replay.aborts import Work
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.replacing import Replacer
@@ -62,6 +62,7 @@ class Applying(StateMachine):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._executed: list[RequestId] = []
         self._uncommitted: list[Applied] = []
+        self._after_commit = 0.0
         super().__init__(*arguments, **keywords)
         self.replacer = Replacing(self)
 
@@ -79,6 +80,8 @@ class Applying(StateMachine):
             for request in self._executed:
                 self.machine.simulation.poisons.check(self.machine, request, at_commit=True)
             commit()
+            if self._after_commit:
+                self.machine.world.sleep(self._after_commit)
 
         self._runner.begin, self._runner.commit = begun, committed  # type: ignore[method-assign, assignment]
 
@@ -103,7 +106,10 @@ class Applying(StateMachine):
             self.machine.simulation.checks.applied(self.machine, applied)
 
     def apply(self, index: int, term: int, data: bytes, **options: Any) -> Any:
-        seconds = 0 if self._brief else self.machine.apply_seconds()
+        if self._batching and index in self.machine.long_entries:
+            raise NotBatchable
+        seconds, self._after_commit = self.machine.long_entries.get(index, (0.0, 0.0))
+        seconds += 0 if self._brief else self.machine.apply_seconds()
         if seconds and not self._connection.in_transaction:  # No simulated program can wait for SQLite's lock.
             self.machine.world.sleep(seconds)
         before = self.applied_index
@@ -166,6 +172,7 @@ class Machine:
         # Most clocks are as slow or as fast as read leases allow.
         self.lease_rate = simulation.chance(f"clock {number}").choice([SLOWEST, SLOWEST, 1.0, FASTEST, FASTEST])
         self.slow_apply = 0.0
+        self.long_entries: dict[int, tuple[float, float]] = {}  # By index, the seconds before and after the COMMIT.
         self.slow_sync = 0.0
         self.hindered = False
         self.dreads = False

@@ -58,7 +58,7 @@ R, D, E, A, S, T, N = (
 )
 
 M, ROWS, IDS = "cluster.test_members", "simulation.test_row_locks", "simulation.test_ids"
-LEASES = "simulation.test_read_leases"
+LEASES, VISIBLE = "simulation.test_read_leases", "simulation.test_visible_index"
 
 PROTECTIONS = (
     Protection(
@@ -708,6 +708,42 @@ PROTECTIONS = (
         "its successor does not wait for it",
         switches.removed_leader_keeps_lease,
         directed=(f"{LEASES}::test_a_leader_that_removes_itself_ends_its_lease_before_the_removal_is_committed",),
+        leases=True,
+    ),
+    Protection(
+        "visible index: before COMMIT",
+        "(design)",
+        "a node raises its visible index before the COMMIT",
+        "a `current` read misses a write",
+        switches.visible_after_commit,
+        directed=(f"{VISIBLE}::test_a_read_waits_for_a_write_whose_commit_has_not_returned",),
+        leases=True,
+    ),
+    Protection(
+        "visible index: all members",
+        "(design)",
+        "a read asks all members for their visible index",
+        "a `current` read misses a write",
+        switches.majority_asked,
+        directed=(f"{VISIBLE}::test_a_read_waits_for_a_write_that_one_distant_member_has_shown",),
+        leases=True,
+    ),
+    Protection(
+        "visible index: power failure",
+        "(design)",
+        "the visible index covers what a power failure took from the file",
+        "a `current` read misses a write",
+        switches.visible_index_forgotten,
+        directed=(f"{VISIBLE}::test_a_read_waits_for_a_write_that_a_member_showed_before_it_lost_power",),
+        leases=True,
+    ),
+    Protection(
+        "visible index: second member",
+        "(design)",
+        "the only member's endless lease ends when another is added",
+        "a `current` read misses a write",
+        switches.alone_for_ever,
+        directed=(f"{VISIBLE}::test_the_only_member_reads_without_its_host_until_it_gains_another",),
         leases=True,
     ),
 )

@@ -273,7 +273,7 @@ def make(
 
 
 def _with_leases(scenario: Scenario) -> Scenario:
-    """Add readers under read leases, in guests too, and faults that are over before a lease is.
+    """Add readers under read leases, in guests too, long entries, and faults that are over before a lease is.
 
     Half of the scenarios are shorter and lose most of their outages, since nobody holds a lease without a leader.
     """
@@ -291,6 +291,16 @@ def _with_leases(scenario: Scenario) -> Scenario:
         when, who = round(chance.uniform(0.0, scenario.seconds), 4), chance.choice([-1, *range(scenario.nodes)])
         amount, lasts = round(chance.random(), 4), round(chance.uniform(0.05, 0.4), 4)
         faults.append(Fault(when, kind, who, amount=amount, lasts=lasts))
+    if scenario.spares and chance.random() < 0.5:
+        faults.append(Fault(0.0, "join", 0))  # a learner
+    for _ in range(chance.choice([0, 2, 3])):
+        # Most come early, while all members are still up and can be asked.
+        when, who = (
+            round(scenario.seconds * chance.random() ** 2, 4),
+            chance.randrange(scenario.nodes + scenario.spares),
+        )
+        amount, lasts = round(chance.random(), 4), round(chance.uniform(0.2, 0.6), 4)
+        faults.append(Fault(when, "long_entries", who, amount=amount, lasts=lasts))
     faults.sort(key=lambda fault: fault.at)
     return replace(scenario, leases=True, guests=1, faults=tuple(faults))
 

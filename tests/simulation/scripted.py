@@ -78,11 +78,13 @@ class Scripted(Simulation):
 
 
 @contextmanager
-def scripted(seed: int = 0, **settings: Any) -> Iterator[Scripted]:
+def scripted(seed: int = 0, *, nodes: int = 3, **settings: Any) -> Iterator[Scripted]:
     """Yield an idle cluster whose tables have been created."""
-    scenario = Scenario(seed, 3, 0.0, (0.0005, 0.003), (), clients=0, guests=0, keys=1, **settings)
+    scenario = Scenario(seed, nodes, 0.0, (0.0005, 0.003), (), clients=0, guests=0, keys=1, **settings)
     with scratch_folder() as folder, prepared(folder, lambda place: Scripted(scenario, place)) as made:
         made.found()
         made.let_pass(4.0)
-        made.first, made.second, made.third = sorted(made.machines, key=lambda machine: machine is not made.leader())
+        made.first, *followers = sorted(made.there, key=lambda machine: machine is not made.leader())
+        if followers:
+            made.second, made.third = followers
         yield made

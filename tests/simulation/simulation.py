@@ -63,6 +63,7 @@ class Report:
     unknown: int = 0
     reads: int = 0
     leased: int = 0
+    early: int = 0
     entries: int = 0
     elections: int = 0
     snapshots: int = 0
@@ -347,6 +348,7 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         unknown=history.count(UNKNOWN) + history.count("open"),
         reads=history.reads + history.demanding_reads,
         leased=history.leased_reads,
+        early=history.early_reads,
         entries=simulation.checks.last_committed,
         elections=simulation.checks.elections,
         snapshots=simulation.checks.snapshots,

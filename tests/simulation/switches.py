@@ -20,6 +20,7 @@ from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
+from django_raftsqlite.node.visibility import Visibility
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
 from django_raftsqlite.raft.engine import consensus, holders, outbox, progress
@@ -628,7 +629,7 @@ def hosts_exit_at_once() -> list[Patch]:
 
 def pending_commits_unawaited() -> list[Patch]:
     return [
-        (Executor, "_catch_up_with", lambda _executor, _seen: None),
+        (Executor, "_catch_up_with", lambda _executor, _seen: True),
         (speculation, "apsw", Substitute(speculation.apsw, SQLITE_CONSTRAINT=None)),
     ]
 
@@ -672,3 +673,27 @@ def leases_outlive_terms() -> list[Patch]:
 
 def removed_leader_keeps_lease() -> list[Patch]:
     return [(leases.ReadLease, "_may_hold", lambda _self: True)]
+
+
+def visible_after_commit() -> list[Patch]:
+    return [(StateMachine, "visible_index", StateMachine.applied_index)]
+
+
+def majority_asked() -> list[Patch]:
+    finish = Visibility._finish_if_complete
+
+    def with_a_majority(self: Visibility, current: Any) -> None:
+        if current.members.quorum({member.address for member in current.members if member.id not in current.awaited}):
+            current.awaited.clear()
+        finish(self, current)
+
+    return [(Visibility, "_finish_if_complete", with_a_majority)]
+
+
+def visible_index_forgotten() -> list[Patch]:
+    return [(Visibility, "_own_index", lambda self: self._machine.visible_index)]
+
+
+def alone_for_ever() -> list[Patch]:
+    show = PageWriter.show_alone
+    return [(PageWriter, "show_alone", lambda self, _alone: show(self, True))]

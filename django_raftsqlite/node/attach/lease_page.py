@@ -47,7 +47,8 @@ class PageWriter:
     """The host's side of the page. The file exists from the first read at the level "current" until the host stops.
 
     The page has a random key, which changes whenever a lease is ended early. A process trusts only the key that it
-    got with a read barrier, so no page of an earlier boot or an earlier database file is trusted.
+    got with a read barrier, so no page of an earlier boot or an earlier database file is trusted. While the node is
+    ``alone`` in its cluster, the page shows an endless lease that needs no index.
 
     Thread-safe: ``_mutex`` orders the writes of the loop thread and the apply thread.
     """
@@ -58,7 +59,7 @@ class PageWriter:
         self._mutex = threading.Lock()
         self._page: mmap.mmap | None = None
         self._until, self._needed = -inf, 0
-        self._closed = self._warned = False
+        self.alone = self._closed = self._warned = False
         self.key = 0
         self._end_earlier_lease()
         applied.changed = self._follow_applied
@@ -70,6 +71,7 @@ class PageWriter:
         except FileNotFoundError:
             pass
         except OSError:
+            (self._folder / NAME).unlink()  # which the readers of an endless lease notice within a lease's length
             time.sleep(LEASE_MS / 1000 * CLOCK_MARGIN)
 
     def open(self) -> bool:
@@ -81,6 +83,7 @@ class PageWriter:
                     with os.fdopen(files.create(self._folder / NAME, self._mode), "wb") as file:
                         file.write(bytes(_SIZE))  # A hole in the file would raise SIGBUS on a full disk.
                     self._page, self.key = _map(self._folder), int.from_bytes(secrets.token_bytes(7))
+                    self._write()
                 except OSError as error:
                     if not self._warned:
                         logger.warning('reads at the level "current" must ask the leader for now: %s', error)
@@ -91,8 +94,16 @@ class PageWriter:
         """Show the end of the lease and the index that a read needs. Minus infinity ends the lease."""
         with self._mutex:
             self._until, self._needed = until, needed
-            self.key += until == -inf
+            self.key += until == -inf and not self.alone
             self._write()
+
+    def show_alone(self, alone: bool) -> None:
+        """Show whether the node is the only member, so that its file holds all that anybody can have seen."""
+        if alone != self.alone:
+            with self._mutex:
+                self.alone = alone
+                self.key += not alone
+                self._write()
 
     def _follow_applied(self) -> None:
         if self._page is not None:
@@ -101,7 +112,8 @@ class PageWriter:
 
     def _write(self) -> None:
         if self._page is not None:
-            record = _RECORD.pack(self.key, self._until, self._needed, self._applied.index)
+            until, needed = (inf, 0) if self.alone else (self._until, self._needed)
+            record = _RECORD.pack(self.key, until, needed, self._applied.index)
             self._page[:_CHECKED] = record + zlib.crc32(record).to_bytes(4)
 
     @property
@@ -119,6 +131,7 @@ class PageWriter:
 
     def close(self) -> None:
         """End the lease, and delete the page. The caller must still hold the folder's lock."""
+        self.show_alone(False)
         self.publish(-inf, 0)
         with self._mutex:
             page, self._page, self._closed = self._page, None, True
@@ -134,6 +147,7 @@ class _Trusted(NamedTuple):
     page: mmap.mmap
     key: int
     ahead: float
+    mapped_at: float
 
 
 class PageReader:
@@ -155,6 +169,9 @@ class PageReader:
         # The clock is read last, so that a pause of this process can only make the lease seem shorter.
         if applied < needed or boottime() + trusted.ahead >= until:
             return False
+        if until == inf and boottime() - trusted.mapped_at > LEASE_MS / 1000:
+            # The next host could not end this lease if the file had been deleted or moved.
+            return self._map_anew(key, trusted.ahead) and self.is_current()
         if not trusted.page[_USED]:
             trusted.page[_USED] = 1
         return True
@@ -168,8 +185,15 @@ class PageReader:
         if trusted is not None and trusted.key == key:
             self._trusted = trusted._replace(ahead=min(ahead, trusted.ahead))
         elif key:
-            with suppress(OSError):  # The next read asks the leader, and tries again.
-                self._trusted = _Trusted(_map(self._folder), key, ahead)
+            self._map_anew(key, ahead)
+
+    def _map_anew(self, key: int, ahead: float) -> bool:
+        now = boottime()
+        try:
+            self._trusted = _Trusted(_map(self._folder), key, ahead, now)
+        except OSError:  # The next read asks the host, and tries again.
+            return False
+        return True
 
     def close(self) -> None:
         """Let go of the page."""

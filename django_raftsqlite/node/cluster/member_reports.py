@@ -124,6 +124,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "priority": (int,),
     "zone": (str,),
     "paused": (int, float),
+    "read_wait": (int, float),
     "log_bytes": (int,),
     "state": (list, tuple),
     "abort": (list, tuple),

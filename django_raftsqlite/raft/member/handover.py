@@ -153,6 +153,7 @@ class Handover:
         """Whether the leader is about to hand over, so that proposals should pause briefly."""
         if not self._raft.is_leader:
             return False
+        # Current reads ask only members, so a leader that has removed itself must not get to see a later write.
         if self._request is not None or not self._raft.is_voter:
             return True
         return self._reluctance.yielding(clock.now())

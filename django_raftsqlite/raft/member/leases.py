@@ -29,7 +29,8 @@ class ReadLease:
 
     While :func:`boottime` is below ``until``, no entry is committed anywhere beyond the index that was last passed to
     ``publish(until, needed)``. That call precedes every message and delivery that could let a later entry be
-    committed or seen. An ``until`` of minus infinity ends the lease.
+    committed or seen. An ``until`` of minus infinity ends the lease. ``on_other_member`` is called whenever a log
+    with several members changes, and so before the first message to a member that was added.
 
     One request is under way at a time. Only the loop thread uses an instance.
     """
@@ -39,6 +40,7 @@ class ReadLease:
         self._raft = raft
         self._installation = installation
         self.publish: Callable[[float, int], object] = lambda _until, _needed: None
+        self.on_other_member: Callable[[], object] | None = None
         self.until = -inf
         self._requested: float | None = None
         self._term = self._needed = 0
@@ -80,6 +82,8 @@ class ReadLease:
         return self._raft.commit_index if self._raft.is_leader else self._raft.last_index
 
     def _follow_log(self) -> None:
+        if self.on_other_member is not None and len(self._raft.log.members.all) > 1:
+            self.on_other_member()
         if self.until == -inf and self._requested is None:
             return
         if self._raft.term != self._term or not self._may_hold():

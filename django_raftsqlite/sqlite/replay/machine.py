@@ -121,6 +121,7 @@ class StateMachine:
         self._failed: Mapping[int, Outcome] = {}
         self._last_abort = 0
         self._committing = False
+        self._shown = self._showing = 0
         self.work: Work | None = None
         self.vacuumed = 0
         self.verifications: list[bytes] = []
@@ -142,6 +143,7 @@ class StateMachine:
     def load(self) -> None:
         """Read the committed state from the file."""
         self._state = load_state(self._connection)
+        self._shown = self._showing = max(self._shown, self.applied_index)  # a COMMIT that failed has shown nothing
         self._origins = load_origins(self._connection)
         self._parted = load_parted(self._connection)
         self._archive = load_archive(self._connection)
@@ -169,6 +171,15 @@ class StateMachine:
     def applied_index(self) -> int:
         """The index of the last log entry in the file, or 0 for a new file."""
         return self._state.applied_index
+
+    @property
+    def visible_index(self) -> int:
+        """The highest log index that readers may have seen in the file since it was opened. Any thread."""
+        return self._showing
+
+    def will_show(self, index: int) -> None:
+        """Raise :attr:`visible_index`. This must precede every COMMIT that brings the file to the entry ``index``."""
+        self._showing = max(self._showing, index)
 
     @property
     def applied_term(self) -> int:
@@ -548,7 +559,9 @@ class StateMachine:
 
     def _commit(self, draft: Draft) -> None:
         locks = self._save(draft)
+        self.will_show(draft.state.applied_index)
         self._runner.commit()
+        self._shown = self._showing
         self._state, self._locks, self.holders = draft.state, locks, draft.holders
         self.last_abort = self._last_abort or self.last_abort
         self.verifications = draft.verifications

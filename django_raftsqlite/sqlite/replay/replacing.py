@@ -195,6 +195,7 @@ class Replacer:
             )
         # Every page is written twice: to the WAL, and then to the main file.
         need_space(self._file.path.parent, 2 * copied.size - self._file.path.stat().st_size)
+        self._machine.will_show(copied.index)
         source = open_copy(copy)
         try:
             with self._file.connection.backup("main", source, "main") as backup:

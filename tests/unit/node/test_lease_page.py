@@ -99,3 +99,21 @@ def test_a_host_that_cannot_make_the_page_says_so_once(tmp_path, caplog):
     writer = PageWriter(tmp_path / "missing", 0o600, Applied(0))
     assert not writer.open() and not writer.open()
     assert caplog.text.count("must ask the leader") == 1
+
+
+@pytest.mark.parametrize("end", ["another member", "a new host", "a stop", "a deleted file"])
+def test_the_lease_of_the_only_member_needs_no_renewal_but_can_end(tmp_path, writer, reader, monkeypatch, end):
+    writer.show_alone(True)
+    writer.publish(-inf, 0)
+    monkeypatch.setattr(lease_page, "boottime", lambda: boottime() + LONG)
+    assert reader.is_current()
+    if end == "another member":
+        writer.show_alone(False)
+    elif end == "a new host":
+        PageWriter(tmp_path, 0o600, Applied(0))
+    elif end == "a stop":
+        writer.close()
+    else:
+        (tmp_path / NAME).unlink()
+        monkeypatch.setattr(lease_page, "boottime", lambda: boottime() + LONG + 0.2)
+    assert not reader.is_current()
