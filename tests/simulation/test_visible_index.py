@@ -179,7 +179,7 @@ def not_ready(cluster, **demands):
 
 
 def test_stuck_members_serve_reads_until_one_gets_ahead():
-    with serving() as cluster:
+    with serving() as cluster, mock.patch("django_raftsqlite.node.status.report.COPY_AFTER_SECONDS", 300):
         for machine in cluster.machines:
             machine.hindered = True
         cluster.begin(cluster.first, lambda connection: connection.execute(INSERT))
@@ -195,7 +195,7 @@ def test_stuck_members_serve_reads_until_one_gets_ahead():
 
 
 def test_the_only_member_reads_without_its_host_until_it_gains_another():
-    def read_three_times(connection):
+    def read(connection):
         host = cluster.first.process
         count(connection)
         host.stalled_until = cluster.world.now + 1.0
@@ -207,7 +207,7 @@ def test_the_only_member_reads_without_its_host_until_it_gains_another():
 
     with serving(nodes=1, spares=1) as cluster:
         written = 0
-        reader = cluster.begin(cluster.first, read_three_times, cluster.guest(cluster.first))
+        reader = cluster.begin(cluster.first, read, cluster.guest(cluster.first))
         cluster.let_pass(1.1)
         learner = add_learner(cluster)
         begin_long_write(cluster, quick=learner)
