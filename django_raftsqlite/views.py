@@ -79,7 +79,7 @@ def metrics(_request: HttpRequest) -> HttpResponse:
     try:
         from .metrics import exposition  # noqa: PLC0415 - an optional extra
     except ImportError:
-        text = 'prometheus_client is not installed: pip install "django-raftsqlite[metrics]"\n'
+        text = 'prometheus_client is not installed: pip install "prometheus_client>=0.20"\n'
         return HttpResponse(text, status=501, content_type=PLAIN)
     content, content_type = exposition()
     return HttpResponse(content, content_type=content_type)

@@ -27,7 +27,7 @@ def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMe
         checks.Warning(
             f"snowballstemmer {stemmer_version()} stems some words differently than PostgreSQL 15, so a search "
             f"misses them in vectors that were made earlier: {', '.join(vectors)}.",
-            hint='Run pip install "django-raftsqlite[search]". To keep this version, compute all vectors again, and '
+            hint='Run pip install "snowballstemmer>=2.2,<3". To keep this version, compute all vectors again, and '
             "silence this check.",
             id="raftsqlite.W057",
         )

@@ -207,7 +207,7 @@ def _services(url: str, name: str, node: str, server: str | None, example: str) 
     if importlib.util.find_spec("dns") is None:
         raise Misspelt(
             f"is {url!r}, and dnspython, which looks up SRV records, is not installed.",
-            'Write: pip install "django-raftsqlite[dns]"',
+            'Write: pip install "dnspython>=2.7,<3"',
         )
     return Services(name, None if server is None else _server(url, server))
 

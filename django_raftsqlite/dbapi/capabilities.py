@@ -51,7 +51,7 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
         raise NotSupportedError(
             f"The node {unlike.get(STEMMER) or 'on this machine'} lacks this process's stemmer (snowballstemmer: "
             f"{stemmer_version()}), so no write can use full-text search: install the same version everywhere, with "
-            'pip install "django-raftsqlite[search]", and restart the site.'
+            'pip install "snowballstemmer>=2.2,<3", and restart the site.'
         )
     _valid_until[node] = monotonic() + (_VALID_SECONDS if not unlike and _all_connected(status) else 0.0)
     for name in sorted(names & unlike.keys()):

@@ -42,7 +42,7 @@ def test_no_write_stems_while_a_member_has_another_stemmer(machines, other):
     machines.move(2, stemmer=other)
     machines.meet({0, 1, 2}, {0, 1, 2}, {0, 1, 2})
     for sql in (STEMMING, "ALTER TABLE t ADD COLUMN b AS (pg1_to_tsvector('english', a))"):
-        with pytest.raises(NotSupportedError, match=r"lacks this process's stemmer.*django-raftsqlite\[search\]"):
+        with pytest.raises(NotSupportedError, match=r"lacks this process's stemmer.*install .snowballstemmer"):
             execute(machines.cluster, 0, sql)
     execute(machines.cluster, 0, "INSERT INTO t VALUES (pg1_simple_tsvector('Foxes'))")
     machines.cluster.settle()

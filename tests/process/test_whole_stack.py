@@ -191,8 +191,18 @@ def restore(site: Site) -> None:
             site.follow(blocks(RUNBOOK, "Restore")[0], FIRST)
 
 
+def serve_read_only_pages(site: Site) -> None:
+    settings = "/srv/shop/shop/settings.py"
+    wait_until("every page answers 503", lambda: site.visitor.ask("/admin/")[0] == 503, DEADLINE, every=0.2)
+    site.hosts.write(settings, *blocks(RUNBOOK, "Serve read-only pages", "python"), on=FIRST)
+    site.hosts.run("systemctl reload shop", on=FIRST)
+    wait_until("the balancer serves pages again", site.was_welcomed, DEADLINE, every=0.2)
+    site.hosts.run(f"sed -i '$d' {settings}", on=FIRST)
+
+
 def recover_from_a_lost_quorum(site: Site) -> None:
     site.lose("10.0.0.4")
+    serve_read_only_pages(site)
     _, recover, finish = blocks(RUNBOOK, "No quorum")
     site.follow(recover, FIRST)
     (add,) = blocks(RUNBOOK, "Add a machine")

@@ -201,7 +201,7 @@ def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databas
         cached.cache_clear()
     _, seen = databases.answers(lambda: Story.objects.filter(title__search="cat").count(), Story)
     assert isinstance(seen.error, NotSupportedError)
-    assert 'pip install "django-raftsqlite[search]"' in str(seen.error)
+    assert 'pip install "snowballstemmer>=2.2,<3"' in str(seen.error)
     simple = SearchVector(Value("Cats"), config="simple")
     assert databases.same(lambda: Story.objects.create(vector=simple).id, Story).value == 1
 

@@ -32,7 +32,7 @@ def require_cryptography() -> None:
     try:
         import cryptography  # noqa: F401, PLC0415 - an extra
     except ImportError:
-        raise CertificateError("this needs cryptography: pip install 'django-raftsqlite[certs]'") from None
+        raise CertificateError("this needs cryptography: pip install 'cryptography>=42'") from None
 
 
 def file_stem(host: str) -> str:

@@ -24,6 +24,8 @@ from ..context import configuration_of
 
 PACKAGE = Path(str(files("django_raftsqlite")))
 """Its files are compared, since two installations from git can have the same version number."""
+NOT_OF_THE_NODE = frozenset({"host", "reads", "isolation_level", "transaction_mode"})
+"""The options that only connections use, and "host", which always differs in the children."""
 
 
 def fingerprint() -> dict[str, str]:
@@ -34,7 +36,7 @@ def fingerprint() -> dict[str, str]:
         "the version of django-raftsqlite": [_file_digest(path) for path in sorted(PACKAGE.rglob("*.py"))],
         "the version of Django": django.__version__,
         "the version of APSW": apsw.apsw_version(),
-        "DATABASES": {alias: _without_host(connections.settings[alias]) for alias in configs},
+        "DATABASES": {alias: _node_settings(connections.settings[alias]) for alias in configs},
         "TIME_ZONE": settings.TIME_ZONE,
         "the archive's storage": [
             settings.STORAGES[each.storage] for each in openers if isinstance(each, OpenStorage)
@@ -62,9 +64,9 @@ def _plain(value: object) -> str:
     return str(value) if isinstance(value, Path) else type(value).__qualname__
 
 
-def _without_host(database: Mapping[str, Any]) -> dict[str, Any]:
-    """Return NAME and OPTIONS without "host", which always differs in the children."""
-    options = {key: value for key, value in database["OPTIONS"].items() if key != "host"}
+def _node_settings(database: Mapping[str, Any]) -> dict[str, Any]:
+    """Return NAME and the OPTIONS that the node depends on."""
+    options = {key: value for key, value in database["OPTIONS"].items() if key not in NOT_OF_THE_NODE}
     return {"NAME": database["NAME"], "OPTIONS": options}
 
 

@@ -59,7 +59,7 @@ def run(context: Context) -> None:
         open_node(config).backend()
         server = make_server(api, host, port, loads=backups is not None)
     except ImportError as error:
-        raise CommandError('waitress is not installed: pip install "django-raftsqlite[http]"') from error
+        raise CommandError('waitress is not installed: pip install "waitress>=3.0.1"') from error
     except (OSError, ValueError) as error:  # the latter: waitress cannot resolve the host
         raise CommandError(f"--bind {options['bind']}: {error}") from error
     except (UsersFault, OperationalError) as error:

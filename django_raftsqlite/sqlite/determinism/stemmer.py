@@ -42,7 +42,7 @@ def require_stemmer() -> None:
     """
     if _installed() == NO_STEMMER:
         raise ImportError(
-            'full-text search in a language needs a stemmer: run pip install "django-raftsqlite[search]" on all '
+            'full-text search in a language needs a stemmer: run pip install "snowballstemmer>=2.2,<3" on all '
             "machines, and restart the site"
         )
     if _installed() != stemmer_version():

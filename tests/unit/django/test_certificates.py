@@ -154,9 +154,9 @@ def test_what_is_missing_or_does_not_belong_together_is_told(authority: Path, tm
         cert("init", "--dir", str(tmp_path / "third"), "--days", "0")
 
 
-def test_without_cryptography_the_extra_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_cryptography_the_package_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cryptography", None)
-    with pytest.raises(CommandError, match=r"django-raftsqlite\[certs\]"):
+    with pytest.raises(CommandError, match=r"pip install .cryptography"):
         cert("init", "--dir", str(tmp_path))
 
 

@@ -124,7 +124,7 @@ def test_what_is_wrong_is_named_with_its_path_and_what_to_write(
 
 def test_a_missing_library_is_named(settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "dns", None)
-    assert 'pip install "django-raftsqlite[dns]"' in refused(settings(peers=f"{SRV}?expect=3"))
+    assert 'pip install "dnspython>=2.7,<3"' in refused(settings(peers=f"{SRV}?expect=3"))
 
 
 def test_a_test_database_looks_nobody_up(settings: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from django.contrib.auth.models import AnonymousUser, User
@@ -64,6 +65,15 @@ def test_a_ready_node_is_ready_by_all_demands(ready: None) -> None:
         assert "no-store" in response["Cache-Control"]
 
 
+def test_the_probes_of_a_slow_machine_keep_measuring_its_reads(ready: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, status = readiness.node_of("default"), node_status()
+    barrier = Mock(side_effect=Unavailable("not in time", "too slow"))
+    monkeypatch.setattr(node, "status", lambda: {**status, "slow_reads": True})
+    monkeypatch.setattr(node.backend(), "leasing_barrier", barrier)
+    assert get(views.readyz, "/readyz?leader").content == b"not ready: default: slow reads\n"
+    assert barrier.call_count == 1
+
+
 def test_readyz_tells_strangers_why_not_in_a_few_words(ready: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(views, "why_not_ready", lambda alias, demands: f"because of {demands.max_lag}")
     response = get(views.readyz, "/readyz?max_lag=7")
@@ -97,6 +107,7 @@ SOUND = {
         ({"suspect": "its file"}, Demands(), "suspect"),
         ({"stuck": "log entry 8 cannot be applied"}, Demands(), "stuck"),
         ({"ready": False}, Demands(), "catching up"),
+        ({"slow_reads": True}, Demands(), None),
         ({"leader": None}, Demands(), None),
         ({"leader": None}, Demands(leader=True), "no leader"),
         ({"leader_reachable": False}, Demands(leader=True), "no leader"),
