@@ -12,6 +12,7 @@ from django.views.decorators.http import require_safe
 from .node.status_types import NodeStatus
 from .status import Demands, aliases, node_status, why_not_ready
 from .web.access import guarded
+from .web.leaderless import needs_no_leader
 
 __all__ = ["PLAIN", "BadQuery", "livez", "metrics", "readyz", "status"]
 
@@ -50,6 +51,7 @@ def readyz(request: HttpRequest) -> HttpResponse:
 @login_not_required
 @require_safe
 @never_cache
+@needs_no_leader
 @guarded
 def status(request: HttpRequest) -> HttpResponse:
     """Answer with each alias's status, as ``manage.py raft status --format json`` prints it.
@@ -73,6 +75,7 @@ def status(request: HttpRequest) -> HttpResponse:
 @login_not_required
 @require_safe
 @never_cache
+@needs_no_leader
 @guarded
 def metrics(_request: HttpRequest) -> HttpResponse:
     """Answer with the metrics of all nodes in Prometheus's text format, or with 501 without prometheus_client."""

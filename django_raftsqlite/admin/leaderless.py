@@ -11,7 +11,8 @@ from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 
 from ..consistency import reads
-from ..web.access import View, keep_session, lacks_leader, outside_transactions
+from ..web.access import View
+from ..web.leaderless import keep_session, lacks_leader, outside_transactions
 
 ADVICE = (
     "{why} To see what is wrong, run `manage.py raft status` on one of the machines, or request raft/status with the "

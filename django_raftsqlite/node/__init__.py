@@ -46,8 +46,8 @@ The parts follow in import order: a part may import only from its own list item 
 - ``log/``: truncation of the Raft log, snapshots, and the archive.
 - ``disk_space``: tracks the members' free disk space, so that the leader can refuse writes that would not fit.
   ``serving``: decides whether the file may be read, and how long a call may wait for a leader.
-  ``visibility``: lets current reads pass the entries that no member has made visible.
 - ``attach/``: the Unix socket through which the processes of one machine share a node.
+- ``reads/``: current reads that no lease answers.
 - ``start/``: the steps and checks of a node's start, including adoption and recovery.
 - ``status/``: builds a node's status, and the report to the other members.
 

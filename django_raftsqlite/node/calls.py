@@ -33,7 +33,6 @@ from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .cluster.receipts import Receipts
-from .cluster.slow_reads import SlowReads
 from .cluster.staleness import REFRESH_SHARE
 from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .errors import locked, of_refusal, stuck, unavailable, unknown
@@ -43,6 +42,8 @@ from .log.compaction import Truncation
 from .log.retention import Upkeep
 from .messages import Outcomes
 from .protocol import Protocol, describe_blockers
+from .reads.slow_reads import SlowReads
+from .reads.visibility import Visibility
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .serving import Serving
 from .status.busy import Busy
@@ -53,7 +54,6 @@ from .telemetry.clocks import DeadlineClock, LogTime
 from .telemetry.figures import end_of
 from .telemetry.measures import Measures
 from .threads import Applied, Latch, Stopped
-from .visibility import Visibility
 
 APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
 ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive

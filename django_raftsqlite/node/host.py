@@ -66,6 +66,8 @@ from .log.retention import PREFIX as SNAPSHOTS
 from .log.retention import Upkeep
 from .messages import MemberReport, Message
 from .protocol import Protocol
+from .reads.visibility import PREFIX as VISIBLE
+from .reads.visibility import Visibility
 from .serving import Serving
 from .start import members_file
 from .start.adoption import ADOPTED, how_to_load
@@ -81,8 +83,6 @@ from .status.report import Report
 from .telemetry.catching_up import CatchingUp
 from .telemetry.clocks import LogTime, is_log_time
 from .telemetry.measures import Measures
-from .visibility import PREFIX as VISIBLE
-from .visibility import Visibility
 
 if TYPE_CHECKING:
     from .backends import Backends

@@ -16,13 +16,9 @@ from functools import wraps
 from typing import Any
 
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, transaction
+from django.db import Error
 from django.http import HttpRequest, HttpResponse
 from django.utils.module_loading import import_string
-
-from ..consistency import reads
-from ..status import aliases, has_leader, node_status
 
 VIEW = "django_raftsqlite.view_raft"
 CHANGE = "django_raftsqlite.change_raft"
@@ -58,15 +54,11 @@ def may_look(request: HttpRequest) -> bool:
 
 
 def guarded(view: View) -> View:
-    """A view that answers 401 to those who may not look. The user is read locally, so that no leader is needed."""
+    """A view that answers 401 to those who may not look."""
 
     @wraps(view)
     def guard(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        if settings.SESSION_SAVE_EVERY_REQUEST and lacks_leader():
-            keep_session(request)
-        with reads("local"):
-            allowed = may_look(request)
-        if allowed:
+        if may_look(request):
             return view(request, *args, **kwargs)
         return HttpResponse(
             "Log in as staff, or send a token (see RAFTSQLITE_STATUS_TOKEN).\n",
@@ -75,29 +67,7 @@ def guarded(view: View) -> View:
             headers={"WWW-Authenticate": 'Bearer realm="raft"'},
         )
 
-    return outside_transactions(guard)
-
-
-def outside_transactions(view: View) -> View:
-    """Exempt a view from ATOMIC_REQUESTS, since a read-committed transaction needs a leader at every read level."""
-    for alias in aliases() if settings.configured else ():
-        view = transaction.non_atomic_requests(using=alias)(view)
-    return view
-
-
-def lacks_leader() -> bool:
-    """Return whether the node of any alias is without a leader."""
-    try:
-        return not all(has_leader(node_status(alias)) for alias in aliases())
-    except (Error, ImproperlyConfigured):
-        return True
-
-
-def keep_session(request: HttpRequest) -> None:
-    """Skip saving the session: with SESSION_SAVE_EVERY_REQUEST, the response would wait for a leader and fail."""
-    session: Any = getattr(request, "session", None)
-    if session is not None:
-        session.save = lambda must_create=False: None  # noqa: ARG005 - Django's signature
+    return guard
 
 
 def _is_token(given: str) -> bool:

@@ -20,7 +20,7 @@ from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
-from django_raftsqlite.node.visibility import Visibility
+from django_raftsqlite.node.reads.visibility import Visibility
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
 from django_raftsqlite.raft.engine import consensus, holders, outbox, progress

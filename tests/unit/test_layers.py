@@ -197,7 +197,7 @@ ORDER = {
     "node": [
         "api events messages protocol requests status_types threads",
         *("telemetry", "integrity", "cluster", "apply", "log", "disk_space serving", "attach", "start", "status"),
-        "visibility",
+        "reads",
     ],
     "management": [
         "processes",

@@ -16,7 +16,6 @@ Reads, locks and transactions:
 
 - ``staleness`` computes an upper bound on the age of this node's state.
 - ``read_lease`` asks for this node's read lease, and renews it.
-- ``slow_reads`` decides whether this node's current reads are much slower than the other members'.
 - ``overdue_locks`` decides when the leader writes an entry only so that locks can expire.
 - ``transactions`` lists the open transactions, and ends one on any member at an operator's request.
 

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
-from ..common.clock import monotonic
-from ..common.protocols import VISIBLE_INDEX_SINCE
-from ..raft.driver import RaftDriver
-from ..raft.members import Members
-from ..sqlite.replay.machine import StateMachine
-from .apply.applier import Applier
-from .attach.lease_page import PageWriter
-from .cluster.member_reports import MemberReports
-from .integrity.note import FileNote
-from .messages import Host, Message
+from ...common.clock import monotonic
+from ...common.protocols import VISIBLE_INDEX_SINCE
+from ...raft.driver import RaftDriver
+from ...raft.members import Members
+from ...sqlite.replay.machine import StateMachine
+from ..apply.applier import Applier
+from ..attach.lease_page import PageWriter
+from ..cluster.member_reports import MemberReports
+from ..integrity.note import FileNote
+from ..messages import Host, Message
 
 PREFIX = "node.visible"
 REQUEST, ANSWER = f"{PREFIX}_wanted", f"{PREFIX}_index"
