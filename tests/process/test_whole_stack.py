@@ -194,10 +194,11 @@ def restore(site: Site) -> None:
 def serve_read_only_pages(site: Site) -> None:
     settings = "/srv/shop/shop/settings.py"
     wait_until("every page answers 503", lambda: site.visitor.ask("/admin/")[0] == 503, DEADLINE, every=0.2)
+    site.hosts.run(f"cp -a {settings} {settings}.before", on=FIRST)
     site.hosts.write(settings, *blocks(RUNBOOK, "Serve read-only pages", "python"), on=FIRST)
     site.hosts.run("systemctl reload shop", on=FIRST)
     wait_until("the balancer serves pages again", site.was_welcomed, DEADLINE, every=0.2)
-    site.hosts.run(f"sed -i '$d' {settings}", on=FIRST)
+    site.hosts.run(f"mv {settings}.before {settings}", on=FIRST)
 
 
 def recover_from_a_lost_quorum(site: Site) -> None:
