@@ -17,7 +17,8 @@ from django.utils.dateparse import parse_duration
 
 from .. import exceptions
 from .containers import is_array, is_container, stored
-from .expressions import casts, containers, decimals, search, types
+from .expressions import casts, containers, decimals, quick_decimals, search, types
+from .expressions.rewriting import may_rewrite
 from .expressions.sql import Rewritten, call, fill, ordinary, refusal
 from .functions import casts as cast_functions
 from .functions import decimals as decimal_functions
@@ -81,8 +82,7 @@ def assigned_expression(field: Any, expression: Any) -> Any:
 
     def write(node: Any, compiler: Any) -> Sql:
         if target.kind == "numeric":
-            size = map(decimals.literal, (column.max_digits, column.decimal_places))
-            return call("pg1_decimal_store", decimals.to_decimal(node, compiler), *size)
+            return _as_decimal(node, compiler, column)
         if types.type_of(node) == types.UNKNOWN and target.kind in {"duration", "binary"}:
             return ordinary(node, compiler)
         sql = casts.convert(node, compiler, target)
@@ -100,6 +100,13 @@ def _parsed(text: str, column: Any) -> Any:
     if duration is None or text.count(":") == 1:  # hours and minutes for PostgreSQL, but not for Django
         raise refusal(f"the duration {text!r} of {column}", "Write a timedelta.")
     return models.Value(duration)
+
+
+def _as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
+    size = map(decimals.literal, (column.max_digits, column.decimal_places))
+    store, _ = call("pg1_decimal_store", ("{0}", []), *size)
+    quick = quick_decimals.for_column(node, compiler, column, store) if may_rewrite(compiler) else None
+    return quick or fill(store, decimals.to_decimal(node, compiler))
 
 
 class Assigning:

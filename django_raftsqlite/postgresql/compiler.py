@@ -24,7 +24,7 @@ from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .containers import is_array
-from .expressions import decimals, own_sql, search, types
+from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
@@ -164,7 +164,9 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
             return None
         if self.query.distinct and types.type_of(node).places is None:
             return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
-        return (decimals.exact if self.query.distinct or self.query.subquery else decimals.for_result)(node, self)
+        if self.query.distinct or self.query.subquery:
+            return quick_decimals.exact(node, self)
+        return quick_decimals.for_result(node, self)
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         if self.selects_exactly and self.query.group_by is not None:

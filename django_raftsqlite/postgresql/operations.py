@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable
 from datetime import datetime
+from decimal import InvalidOperation
 from functools import partial
 from typing import Any
 
@@ -19,7 +20,7 @@ from .. import exceptions
 from ..operations import DatabaseOperations as PlainOperations
 from .constraints import with_conflict_target
 from .containers import ContainerOperations
-from .expressions import float4, types
+from .expressions import decimals, float4, quick_decimals, types
 from .expressions.casts import as_text
 from .expressions.sql import Rewritten, fill, is_condition, ordinary
 from .functions.decimals import from_sqlite
@@ -33,6 +34,15 @@ def _decimal(places: int | None, value: Any, _expression: Any, _connection: Any)
     except exceptions.DataError as error:
         raise DataError(*error.args) from None
     return found or found.copy_abs()  # zero has no sign
+
+
+def _computed(places: int | None, value: Any, expression: Any, connection: Any) -> Any:
+    if not isinstance(value, str):
+        return _decimal(places, value, expression, connection)
+    try:
+        return quick_decimals.finished(value)
+    except InvalidOperation:
+        raise DataError(f"invalid input syntax for type numeric: {value!r:.80}") from None
 
 
 def _timestamp(value: Any, _expression: Any, _connection: Any) -> Any:
@@ -100,6 +110,8 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         found = types.type_of(expression)
         if found == types.FLOAT and float4.is_real(expression):
             return [float4.from_real]
+        if found.kind == "numeric" and decimals.is_computed(expression):
+            return [partial(_computed, found.places)]
         if found.kind in {*types.NUMBERS, *types.MOMENTS} and not is_condition(expression):
             return self.converters_of(found)
         return super().get_db_converters(expression)

@@ -23,8 +23,10 @@ ORDER: Final = (
     "expressions.json",
     # Each of these takes the nodes of its own types.
     "expressions.float4",
+    "expressions.quick_decimals",
     "expressions.decimals",
     "expressions.numbers",
+    "expressions.days",
     "expressions.times",
     "expressions.text",
     # These convert between the types.

@@ -4,6 +4,8 @@
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
 - ``casts`` converts between types, also where the branches of an expression differ.
 - ``text`` and ``times`` hold the lookups and functions on those types.
+- ``rewriting`` says when a query gets quicker SQL than a schema. ``quick_decimals`` writes that SQL with ``units``
+  and ``totals``. ``quick_times`` and ``days`` write it with ``zones``.
 - ``search`` holds the functions of full-text search and trigrams, and ``float4`` the type of their results.
 - ``comparisons`` compares and sorts, and checks that a subquery gives one value.
 - ``own_sql`` handles a project's own expressions, and ``formulas`` reads their arithmetic.

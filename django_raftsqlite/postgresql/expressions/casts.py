@@ -11,8 +11,9 @@ from django.db.models.expressions import CombinedExpression, TemporalSubtraction
 
 from ..functions.numbers import INTEGER_NAMES
 from ..translations import Sql, translates
-from . import decimals, types
+from . import decimals, quick_decimals, types
 from .float4 import is_real
+from .rewriting import repeating, rewritten
 from .sql import Rewritten, argument, by_django, call, fill, is_repeatable, ordinary, refusal
 from .types import MOMENTS, Type, type_of
 
@@ -63,7 +64,8 @@ def as_float(node: Any, compiler: Any) -> Sql:
     if (constant := types.number_of(node)) is not None:
         return "%s", [float(constant)]
     if decimals.is_computed(node):
-        return call("pg1_float", decimals.exact(node, compiler))
+        quick = rewritten(node, compiler, quick_decimals.as_float, as_float)
+        return quick or call("pg1_float", decimals.exact(node, compiler))
     return _parsed(node, compiler, types.FLOAT) or fill("CAST({0} AS REAL)", ordinary(node, compiler))
 
 
@@ -74,7 +76,22 @@ def _as_integer(node: Any, compiler: Any, target: Type) -> Sql:
     slow = f"pg1_integer({{0}}, {target.bits})"
     if found.kind == "integer" and is_repeatable([node], sql):
         return fill(f"CASE WHEN {{0}} NOT {within(target.bits)} THEN {slow} ELSE {{0}} END", sql)
-    return fill(slow, sql)
+    quick = partial(_quick_integer, sql=sql, bits=target.bits)
+    return rewritten(node, compiler, quick, partial(_as_integer, target=target)) or fill(slow, sql)
+
+
+def _quick_integer(node: Any, compiler: Any, sql: Sql, bits: int) -> Sql | None:
+    kind = type_of(node).kind
+    if kind == "float":
+        return float_as_integer(node, sql, bits)
+    return quick_decimals.as_integer(node, compiler, bits) if kind in {"integer", "numeric"} else None
+
+
+def float_as_integer(node: Any, sql: Sql, bits: int) -> Sql | None:
+    """Round a float half to even, as an addition does whose result has no bits left for a fraction."""
+    large, limit = f"{3 * 2**51}.0", 2 ** min(bits - 1, 51) - 1
+    even = f"CAST({{0}} + {large} - {large} AS INTEGER)"
+    return repeating(f"iif(abs({{0}}) > {limit}, pg1_integer({{0}}, {bits}), {even})", [node], sql)
 
 
 def within(bits: int) -> str:

@@ -4,8 +4,8 @@ Such an expression has two forms. The *exact* form is the text that PostgreSQL w
 in ``functions/decimals.py``. Results and stored values use that form. The *number* form is the nearest SQLite number,
 which SQLite can compare, sort and group. The compiler's ``compile()`` always gives the number form.
 
-Calling Python for each row is slow. So sums and products of columns and constants are computed as floats and rounded
-to their places, which is exact while the operands are small enough. Only rows with larger operands call Python.
+Schemas store the SQL of this module's operators and functions, so that SQL never changes. It computes sums and
+products of small operands as floats, and calls Python for the rest. Queries try ``quick_decimals`` first.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _SAFE_DIGITS: Final = 14
 _MAX_TERMS: Final = 8
 """A float's error stays below half a unit of the last place for this many digits, in up to this many operands."""
 
-_OPERATORS: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%%": "remainder", "^": "power"}
+OPERATORS: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%%": "remainder", "^": "power"}
 _FUNCTIONS: Final[dict[type, str]] = {
     functions.Mod: "remainder",
     **{each: each.__name__.lower() for each in (functions.Abs, functions.Ceil, functions.Floor, functions.Sign)},
     **{each: each.__name__.lower() for each in (functions.Exp, functions.Ln, functions.Log, functions.Power)},
     **{each: each.__name__.lower() for each in (functions.Round, functions.Sqrt)},
 }
-_AGGREGATES: Final = (models.Sum, models.Avg, models.StdDev, models.Variance)
+AGGREGATES: Final = (models.Sum, models.Avg, models.StdDev, models.Variance)
 
 
 def is_computed(node: Any) -> bool:
@@ -76,15 +76,7 @@ def exact_text(node: Any, compiler: Any) -> Sql:
     return fill("CAST({0} AS TEXT)", exact(node, compiler))
 
 
-def for_result(node: Any, compiler: Any) -> Sql:
-    """Return the exact form of a computed node, or its number form in the rows where that is as good."""
-    term = _term(node, compiler)
-    if term is None or isinstance(node, models.Value):
-        return exact(node, compiler)
-    return _unless_large([term], _rounded(term), exact(node, compiler))
-
-
-@translates(CombinedExpression, functions.Cast, models.Value, *_FUNCTIONS, *_AGGREGATES)
+@translates(CombinedExpression, functions.Cast, models.Value, *_FUNCTIONS, *AGGREGATES)
 def _number(node: Any, compiler: Any) -> Sql | None:
     if (constant := number_of(node)) is not None:
         # A float stays one, because raw SQL around it may divide.
@@ -102,8 +94,8 @@ def _number(node: Any, compiler: Any) -> Sql | None:
 @translates(models.Window)
 def _window(node: Any, compiler: Any) -> Sql | None:
     source = node.source_expression
-    if isinstance(source, _AGGREGATES) and is_computed(node):
-        return call("pg1_number", _exact_window(node, compiler))
+    if isinstance(source, AGGREGATES) and is_computed(node):
+        return call("pg1_number", exact(node, compiler))
     if isinstance(source, models.Avg) and type_of(source) == types.DURATION:
         return None
     return over(node, compiler, lambda each, compiler: compiler.compile(each))
@@ -111,11 +103,21 @@ def _window(node: Any, compiler: Any) -> Sql | None:
 
 @translates(Ref)
 def _reference(node: Any, compiler: Any) -> Sql | None:
-    if not (compiler.selects_exactly and is_computed(node)) or compiler.query.combinator:
-        return None
-    if hasattr(node, "ordinal") and not getattr(compiler, "qualify", None):  # ORDER BY a position in the same SELECT
-        return fill("({0} + 0)", ordinary(node.source, compiler))
-    return call("pg1_number", (compiler.connection.ops.quote_name(node.refs), []))
+    if refers_to_exact(node, compiler):
+        return call("pg1_number", (compiler.connection.ops.quote_name(node.refs), []))
+    return fill("({0} + 0)", ordinary(node.source, compiler)) if _lacks_number(node, compiler) else None
+
+
+def _lacks_number(reference: Any, compiler: Any) -> bool:
+    return compiler.selects_exactly and is_computed(reference) and not compiler.query.combinator
+
+
+def refers_to_exact(reference: Any, compiler: Any) -> bool:
+    """Return whether a Ref names an exact form in a subquery, and not a column of its own SELECT."""
+    if not _lacks_number(reference, compiler):
+        return False
+    is_own = hasattr(reference, "ordinal") or compiler.query.annotation_select.get(reference.refs) == reference.source
+    return not is_own or bool(getattr(compiler, "qualify", None))
 
 
 # ---- arithmetic in floats
@@ -147,7 +149,7 @@ def _term(node: Any, compiler: Any) -> _Term | None:
         return _Term((f"({float(constant)!r})", []), (repr(size), []), size, found.places) if size < 1e18 else None
     if isinstance(node, Col) or (type(node) is Ref and not is_computed(node)):
         sql = ordinary(node, compiler)
-        return _Term(sql, fill("abs({0} + 0.0)", sql), _column_bound(node, found.bits, found.places), found.places)
+        return _Term(sql, fill("abs({0} + 0.0)", sql), column_bound(node, found.bits, found.places), found.places)
     if type(node) is functions.Round and not is_customized(node):
         return _round_term(_term(types.operands(node)[0], compiler), number_of(node.source_expressions[1]))
     if type(node) is not CombinedExpression or found.kind != "numeric" or node.connector not in {"+", "-", "*"}:
@@ -156,7 +158,7 @@ def _term(node: Any, compiler: Any) -> _Term | None:
     return _combine(first, node.connector, first and _term(node.rhs, compiler))
 
 
-def _column_bound(node: Any, bits: int, places: int) -> float:
+def column_bound(node: Any, bits: int, places: int) -> float:
     """Return the greatest absolute value of a column. Only a table's column keeps to its ``max_digits``."""
     if bits:
         return 2.0 ** (bits - 1)
@@ -223,7 +225,7 @@ def _quotient(dividend: _Term | None, divisor: _Term | None, slow: Sql) -> Sql:
 # ---- aggregates
 
 
-def _condition(node: Any, compiler: Any) -> Sql | None:
+def condition_of(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of an aggregate's ``filter``, or None."""
     try:
         return ordinary(getattr(node.filter, "condition", node.filter), compiler) if node.filter else None
@@ -231,20 +233,9 @@ def _condition(node: Any, compiler: Any) -> Sql | None:
         return None
 
 
-def _filtered(aggregate: Sql, *conditions: Sql | None) -> Sql:
-    given = [each for each in conditions if each is not None]
-    where = " AND ".join(f"{{{place}}}" for place in range(1, len(given) + 1))
-    return fill(f"{{0}} FILTER (WHERE {where})", aggregate, *given) if given else aggregate
-
-
-def _total(term: _Term, slow: Sql, condition: Sql | None) -> Sql:
-    """Return the exact sum of a term. SQLite adds the small values as integers, and Python adds the others."""
-    scaled, large = fill("CAST({0} AS INTEGER)", _scaled(term)), _is_large(term)
-    if term.operands == 1 and not term.places and term.bound <= 2**63:
-        scaled = term.value
-    small = _filtered(call("sum", scaled), large and fill("NOT {0}", large), condition)
-    rest = ("NULL", []) if large is None else _filtered(call("pg1_decimal_sum", slow), large, condition)
-    return fill(f"pg1_decimal_total({{0}}, {term.places}, {{1}})", small, rest)
+def filtered(aggregate: Sql, condition: Sql | None) -> Sql:
+    """Return an aggregate of the rows that meet a condition."""
+    return fill("{0} FILTER (WHERE {1})", aggregate, condition) if condition else aggregate
 
 
 def _in_python(node: Any, compiler: Any) -> Sql:
@@ -252,33 +243,15 @@ def _in_python(node: Any, compiler: Any) -> Sql:
     value = argument(node.source_expressions[0], compiler, exact)
     if node.distinct:
         value = fill("DISTINCT {0} COLLATE pg1_decimal", value)
-    found = _filtered(call(f"pg1_decimal_{node.function.lower()}", value), _condition(node, compiler))
+    found = filtered(call(f"pg1_decimal_{node.function.lower()}", value), condition_of(node, compiler))
     return fill(NO_COLLATION, found) if node.distinct else found
-
-
-def _exact_aggregate(node: Any, compiler: Any) -> Sql:
-    source = node.source_expressions[0]
-    term = None if node.distinct else _term(source, compiler)
-    square = _combine(term, "*", term)
-    if term is None or (square is None and isinstance(node, models.StdDev | models.Variance)):
-        return _in_python(node, compiler)
-    slow, condition = exact(source, compiler), _condition(node, compiler)
-    total, count = _total(term, slow, condition), _filtered(call("count", term.value), condition)
-    if isinstance(node, models.Sum):
-        return total
-    if isinstance(node, models.Avg):
-        return call("pg1_decimal_divide", total, count)
-    assert square is not None
-    squares = _total(square, call("pg1_decimal_multiply", slow, slow), condition)
-    function = "pg1_decimal_stddev" if isinstance(node, models.StdDev) else "pg1_decimal_variance"
-    return call(function, count, total, squares, literal(node.function.endswith("SAMP")))
 
 
 # ---- exact forms
 
 
 def _exact_window(node: Any, compiler: Any) -> Sql:
-    return over(node, compiler, _in_python if isinstance(node.source_expression, _AGGREGATES) else exact)
+    return over(node, compiler, _in_python if isinstance(node.source_expression, AGGREGATES) else exact)
 
 
 def _exact_choice(node: Any, compiler: Any) -> Sql:
@@ -330,9 +303,9 @@ def _exact_constant(node: Any, _compiler: Any) -> Sql:
 
 
 def _exact_operator(node: Any, compiler: Any) -> Sql:
-    if node.connector not in _OPERATORS:
+    if node.connector not in OPERATORS:
         raise refusal(f"the operator {node.connector} on decimals", "PostgreSQL lacks it too. Cast to an integer.")
-    return call(f"pg1_decimal_{_OPERATORS[node.connector]}", exact(node.lhs, compiler), exact(node.rhs, compiler))
+    return call(f"pg1_decimal_{OPERATORS[node.connector]}", exact(node.lhs, compiler), exact(node.rhs, compiler))
 
 
 def _exact_function(node: Any, compiler: Any) -> Sql:
@@ -344,7 +317,7 @@ EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
     **dict.fromkeys(types.WRAPPED, lambda node, compiler: exact(rule_for(types.WRAPPED, node)(node), compiler)),
     **dict.fromkeys(types.CHOOSING, _exact_choice),
     **dict.fromkeys(_FUNCTIONS, _exact_function),
-    **dict.fromkeys(_AGGREGATES, _exact_aggregate),
+    **dict.fromkeys(AGGREGATES, _in_python),
     CombinedExpression: _exact_operator,
     functions.Cast: _exact_cast,
     models.Value: _exact_constant,
@@ -352,4 +325,7 @@ EXACT_FORMS: Final[dict[type, Callable[[Any, Any], Sql]]] = {
     Query: _exact_subquery,
     Ref: _exact_reference,
 }
-"""For each class of node that may be computed, the function that writes its exact form."""
+"""For each class of node that may be computed, the function that writes its exact form.
+
+``totals`` replaces those of the aggregates, and ``times`` adds that of an epoch.
+"""

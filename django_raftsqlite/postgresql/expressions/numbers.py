@@ -1,22 +1,27 @@
 """Operators and functions on integers and floats.
 
 SQLite gives NULL for a division by zero, and a float when an integer overflows. So simple operands are tested in SQL,
-and only a suspicious row calls the function that raises PostgreSQL's error. Other operands always call the function.
+and only a suspicious row calls the function that raises PostgreSQL's error. A query does the same for nested
+arithmetic and for aggregates. Other operands always call the function.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.db import models
 from django.db.models import functions
-from django.db.models.expressions import CombinedExpression
+from django.db.models.expressions import Col, CombinedExpression
 
 from ..translations import Sql, translates
 from . import float4, types
 from .casts import as_float, coerced, within
+from .rewriting import either, is_short, may_repeat, repeating, rewritten, unless, with_literals
 from .sql import argument, call, fill, is_repeatable, ordinary, refusal
 from .types import FLOAT, Type, rule_for, type_of
+
+_MAX_INNER_TESTS: Final = 4
+"""The most tested operators that the operands of another test may contain, as each test repeats its operands."""
 
 _MATHEMATICS: Final[dict[type, str]] = {
     **{each: f"pg1_{each.__name__.lower()}" for each in types.TRIGONOMETRIC},
@@ -56,6 +61,61 @@ def _on_floats(nodes: list[Any], symbol: str, first: Sql, second: Sql) -> Sql:
     return fill(f"CASE WHEN {usual} THEN {fast} WHEN {{0}} NOTNULL AND {{1}} NOTNULL THEN {slow} END", first, second)
 
 
+class _Arithmetic(NamedTuple):
+    """Nested operators: as SQLite computes them, as Python does, and the condition under which the two may differ."""
+
+    fast: Sql
+    slow: Sql
+    suspicious: Sql | None = None
+
+
+def _is_arithmetic(node: Any, kind: str) -> bool:
+    if type(node) is not CombinedExpression or type_of(node).kind != kind:
+        return False
+    if any(type_of(each).kind not in types.NUMBERS for each in (node.lhs, node.rhs)):
+        return False
+    if kind == "float":
+        return node.connector in {"+", "-", "*", "/"} and not float4.is_real(node)
+    return node.connector in {"+", "-", "*", "/", "%%"}
+
+
+def _arithmetic(node: Any, compiler: Any, kind: str) -> _Arithmetic:
+    if type(node) in {models.ExpressionWrapper, functions.Cast}:
+        (inner,) = node.get_source_expressions()
+        if type_of(inner) == type_of(node) and _is_arithmetic(inner, kind):
+            node = inner
+    if not _is_arithmetic(node, kind):
+        sql = as_float(node, compiler) if kind == "float" else ordinary(node, compiler)
+        return _Arithmetic(sql, sql)
+    first, second = (_arithmetic(each, compiler, kind) for each in (node.lhs, node.rhs))
+    symbol, bits = node.connector, type_of(node).bits
+    fast = f"({{0}} {symbol} {{1}})"
+    if kind == "integer":
+        slow = f"pg1_integer({{0}}, '{symbol.replace('%%', 'mod')}', {{1}}, {bits})"
+        test = "{1} IN (0, -1)" if symbol in {"/", "%%"} else f"{fast} NOT {within(bits)}"
+    else:
+        slow = f"pg1_float({{0}}, '{symbol}', {{1}})"
+        test = f"ifnull(abs({fast}) > 1e308, {{0}} NOTNULL AND {{1}} NOTNULL)"
+        if symbol in {"*", "/"}:
+            test += f" OR {fast} = 0 AND {{0}} <> 0 AND {{1}} <> 0"
+    suspicious = either(first.suspicious, second.suspicious, fill(test, first.fast, second.fast))
+    return _Arithmetic(fill(fast, first.fast, second.fast), fill(slow, first.slow, second.slow), suspicious)
+
+
+def _tested_together(node: Any, compiler: Any) -> Sql | None:
+    """Test all operators of an expression in one condition, so that nesting does not multiply the SQL."""
+    kind = type_of(node).kind
+    if not _is_arithmetic(node, kind) or not may_repeat(node):
+        return None
+    found = _arithmetic(node, compiler, kind)
+    if found.fast[0].count(f"pg1_{kind}(") > _MAX_INNER_TESTS:
+        return None
+    sql = unless(found.suspicious, found.slow, found.fast)
+    if node.contains_aggregate or node.contains_over_clause:
+        sql = with_literals(sql)
+    return sql if is_short(sql) else None
+
+
 @translates(CombinedExpression, functions.Mod)
 def _operator(node: Any, compiler: Any) -> Sql | None:
     target, is_function = type_of(node), isinstance(node, functions.Mod)
@@ -64,6 +124,9 @@ def _operator(node: Any, compiler: Any) -> Sql | None:
         return None
     if target == FLOAT and float4.is_real(node):
         return None
+    is_simple = target != FLOAT and all(isinstance(each, Col | models.Value) for each in nodes)
+    if not is_simple and (quick := rewritten(node, compiler, _tested_together)):
+        return quick
 
     def write(operand: Any, compiler: Any) -> Sql:
         return as_float(operand, compiler) if target == FLOAT else ordinary(coerced(operand, target), compiler)
@@ -97,9 +160,10 @@ def _absolute(node: Any, compiler: Any) -> Sql | None:
     if target.kind != "integer":
         return None
     sql, slow = argument(node.lhs, compiler), f"pg1_integer({{0}}, 'abs', 0, {target.bits})"
-    if not is_repeatable([node.lhs], sql):
-        return fill(slow, sql)
-    return fill(f"CASE WHEN {{0}} < {1 - (1 << target.bits - 1)} THEN {slow} ELSE abs({{0}}) END", sql)
+    tested = f"CASE WHEN {{0}} < {1 - (1 << target.bits - 1)} THEN {slow} ELSE abs({{0}}) END"
+    if is_repeatable([node.lhs], sql):
+        return fill(tested, sql)
+    return rewritten(node, compiler, lambda *_: repeating(tested, [node.lhs], sql)) or fill(slow, sql)
 
 
 @translates(models.StdDev, models.Variance)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from django.db import models
@@ -12,9 +13,10 @@ from django.db.models.functions.datetime import TruncBase
 
 from ..functions.times import DAY
 from ..translations import Sql, translates
-from . import types
-from .casts import as_float, is_difference
+from . import quick_times, types, units
+from .casts import as_float, float_as_integer, is_difference
 from .decimals import EXACT_FORMS
+from .rewriting import may_repeat, rewritten
 from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal
 from .types import DURATION, MOMENTS, type_of
 
@@ -41,6 +43,8 @@ def _arithmetic(node: Any, compiler: Any) -> Sql | None:
         return None
     if symbol in {"+", "*"} and type_of(nodes[0]).kind != target.kind and type_of(nodes[0]).kind not in MOMENTS:
         nodes.reverse()
+    if quick := rewritten(node, compiler, lambda *_: quick_times.arithmetic(nodes, symbol, compiler)):
+        return quick
     left, right = (type_of(each).kind for each in nodes)
     first = ordinary(nodes[0], compiler)
     if left == "duration" and symbol in {"*", "/"} and right != "duration":
@@ -81,7 +85,7 @@ def _mean_duration(node: Any, compiler: Any) -> Sql | None:
     if not isinstance(mean, models.Avg) or type_of(mean) != DURATION:
         return None
     sql = by_django(node, compiler) if mean is node else over(node, compiler, by_django)
-    return fill("pg1_integer({0}, 64)", sql)
+    return float_as_integer(node, sql, 64) or fill("pg1_integer({0}, 64)", sql)
 
 
 def _rezoned(sql: Sql, source: str, target: str) -> Sql:
@@ -115,12 +119,13 @@ def _part(node: Any, compiler: Any) -> Sql | None:
             raise refusal(f"Extract(..., {name!r})", f"Use one of epoch, {', '.join(sorted(_PARTS))}.")
         if type_of(node.lhs) == DURATION:
             signed = is_difference(node.lhs)
-            return fill(f"pg1_duration_part('{name}', {{0}}, {signed:d})", ordinary(node.lhs, compiler))
+            quick = rewritten(node, compiler, partial(quick_times.duration_part, signed=signed))
+            return quick or fill(f"pg1_duration_part('{name}', {{0}}, {signed:d})", ordinary(node.lhs, compiler))
     copy = node.copy()
     if (local := _local_time(node, compiler)) is not None:
         copy.tzinfo = compiler.connection.timezone
         copy.source_expressions = [Rewritten(node.lhs, lambda *_: local)]
-    sql = by_django(copy, compiler)
+    sql = rewritten(copy, compiler, quick_times.part, by_django) or by_django(copy, compiler)
     gives_date = types.type_of_field(node.output_field).kind == "date"
     return fill("({0} || ' 00:00:00')", sql) if gives_date and type_of(node).kind != "date" else sql
 
@@ -131,6 +136,8 @@ def _microseconds(node: Any, compiler: Any) -> Sql:
     zone = node.get_tzname() if _is_zoned(node) else None
     if kind == "duration":
         return sql
+    if quick := rewritten(node, compiler, quick_times.epoch, _microseconds):
+        return quick
     if kind == "time":
         sql = fill("('1970-01-01 ' || {0})", sql)
     elif kind == "datetime":
@@ -140,6 +147,14 @@ def _microseconds(node: Any, compiler: Any) -> Sql:
     return fill("pg1_between({0}, '1970-01-01')", sql)
 
 
+def _epoch_in_units(node: Any, compiler: Any) -> units.Units | None:
+    """Return the seconds of a duration. Those of today's dates have too many digits."""
+    if type_of(node.lhs) != DURATION or not may_repeat(node):
+        return None
+    return units.Units(_microseconds(node, compiler), 6, 2**63).limited()
+
+
+units.RULES[functions.Extract] = _epoch_in_units
 EXACT_FORMS[functions.Extract] = lambda node, compiler: fill(
     "pg1_decimal_total({0}, 6, NULL)", _microseconds(node, compiler)
 )

@@ -229,7 +229,7 @@ def _stddev(count: Decimal, total: Decimal, squares: Decimal, sample: Decimal) -
     return None if variance is None else _sqrt(variance, places_of(variance))
 
 
-_OPERATIONS: Final[dict[tuple[str, int], Callable[..., Decimal | None]]] = {
+OPERATIONS: Final[dict[tuple[str, int], Callable[..., Decimal | None]]] = {
     ("add", 2): _EXACT.add,
     ("subtract", 2): _EXACT.subtract,
     ("multiply", 2): _multiply,
@@ -347,7 +347,7 @@ _AGGREGATES: Final[dict[str, Callable[[], Any]]] = {
 }
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
-    **{(f"pg1_decimal_{name}", count): _on_text(operation) for (name, count), operation in _OPERATIONS.items()},
+    **{(f"pg1_decimal_{name}", count): _on_text(operation) for (name, count), operation in OPERATIONS.items()},
     ("pg1_decimal", 2): lambda value, places: None if value is None else as_text(from_sqlite(value, places)),
     ("pg1_number", 1): lambda value: None if value is None else to_sqlite(from_sqlite(value)),
     ("pg1_decimal_store", 3): lambda value, *size: None if value is None else stored(from_sqlite(value), *size),

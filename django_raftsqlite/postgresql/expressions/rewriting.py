@@ -1,0 +1,173 @@
+"""The rule for when quicker SQL may replace the SQL that a schema stores, and tools for writing such SQL.
+
+An index serves only a query that repeats its text. So the SQL of indexes, constraints and generated columns never
+changes, and a query gets that SQL for each expression which a declared index contains.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import wraps
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from django.core.exceptions import EmptyResultSet, FieldError, FullResultSet
+from django.db import NotSupportedError, models
+from django.db.models.expressions import Col, Ref
+from django.utils import timezone
+
+from ..translations import Sql, Translation, is_customized
+from .sql import Rewritten, Writer, fill, ordinary
+
+_UNPREDICTABLE: Final = frozenset(("Func", "Aggregate", "RawSQL", "ExtraWhere", "Random", "UUID4", "UUID7"))
+_MAX_CHARACTERS, _MAX_PARAMETERS = 20_000, 200
+_PLAIN_TEXT: Final = re.compile(r"[\w .:+/-]{0,40}", re.ASCII)
+_index_texts: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
+
+
+def may_rewrite(compiler: Any) -> bool:
+    """Return whether a compiler writes a statement that reads rows, and not a part of a schema."""
+    query = compiler.query
+    reads_rows = query.alias_cols and (query.alias_map or hasattr(query, "inner_query"))
+    return bool(reads_rows) and not getattr(compiler, "writes_stored_sql", False)
+
+
+def rewritten(node: Any, compiler: Any, quick: Translation, stored: Writer = ordinary) -> Sql | None:
+    """Return the SQL that replaces that of ``stored`` in a query, or None if there is none."""
+    if not may_rewrite(compiler) or is_deep(node):
+        return None
+    try:
+        found = quick(node, compiler)
+        return found and (indexed(node, compiler, stored) or found)
+    except (EmptyResultSet, FullResultSet):
+        return None
+
+
+def rewrite(quick: Translation) -> Translation:
+    """Make the decorated translation subject to this module's rule."""
+    return wraps(quick)(lambda node, compiler: rewritten(node, compiler, quick))
+
+
+def as_stored(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:
+    """Return a node's SQL without any rewrite."""
+    before, compiler.writes_stored_sql = getattr(compiler, "writes_stored_sql", False), True
+    try:
+        return write(node, compiler)
+    finally:
+        compiler.writes_stored_sql = before
+
+
+def indexed(node: Any, compiler: Any, write: Writer = ordinary) -> Sql | None:
+    """Return a node's SQL as an index has it, or None if no index has it. A parameter would not match the index."""
+    columns = [each for each in walk(node) if isinstance(each, Col)]
+    model = getattr(columns[0].target, "model", None) if columns else None
+    if model is None or node.contains_aggregate or not (indexes := _index_text(model, compiler.connection)):
+        return None
+    sql, params = as_stored(node, compiler, write)
+    try:
+        text = sql % tuple(map(compiler.connection.schema_editor().quote_value, params))
+    except ValueError:  # no index can have such a value
+        return None
+    table = compiler.compile(columns[0])[0].removesuffix(compiler.connection.ops.quote_name(columns[0].target.column))
+    stored = text.replace(table, "")
+    if f'" ((CAST(({stored}) AS NUMERIC)))' in indexes:  # Django casts an index's only decimal expression
+        text = f"CAST(({text}) AS NUMERIC)"
+    return (text.replace("%", "%%"), []) if stored in indexes else None
+
+
+def _index_text(model: Any, connection: Any) -> str:
+    """Return the SQL of a model's indexes that have expressions or conditions."""
+    texts = _index_texts.setdefault(model, {})
+    if connection.alias not in texts:
+        unique = (each for each in model._meta.constraints if isinstance(each, models.UniqueConstraint))
+        editor, statements = connection.schema_editor(collect_sql=True), []
+        for index in (*model._meta.indexes, *unique):
+            if index.expressions or index.condition:
+                # A migration runs in the default time zone, and cannot have built an index that fails here.
+                with timezone.override(None), suppress(NotSupportedError, FieldError):
+                    statements.append(str(index.create_sql(model, editor)))
+        texts[connection.alias] = "\n".join(statements)
+    return texts[connection.alias]
+
+
+def _children(node: Any) -> list[Any]:
+    if isinstance(node, Col | Ref) or not hasattr(node, "get_source_expressions"):
+        return []
+    return [each for each in node.get_source_expressions() if each is not None]
+
+
+def walk(node: Any) -> Iterator[Any]:
+    """Yield a node and all nodes whose SQL it contains, except those within a subquery."""
+    yield node
+    for child in _children(node):
+        yield from walk(child)
+
+
+def is_deep(node: Any, levels: int = 10) -> bool:
+    """Return whether a node has too many levels for a rewrite, whose SQL grows faster than the node."""
+    return levels < 0 or any(is_deep(child, levels - 1) for child in _children(node))
+
+
+def may_repeat(node: Any) -> bool:
+    """Return whether a node may be computed several times, because it has no subquery, raw SQL or chance."""
+    return all(_is_known(each) and not isinstance(each, models.sql.Query) for each in walk(node))
+
+
+def _is_known(node: Any) -> bool:
+    is_djangos = type(node).__module__.startswith("django.db.") and type(node).__name__ not in _UNPREDICTABLE
+    return (is_djangos or isinstance(node, Rewritten | Col)) and not is_customized(node)
+
+
+def is_short(*parts: Sql) -> bool:
+    """Return whether SQL may be written several times without nearing SQLite's limits."""
+    return all(len(sql) <= _MAX_CHARACTERS and len(params) <= _MAX_PARAMETERS for sql, params in parts)
+
+
+def once(template: str, *parts: Sql) -> Sql:
+    """Fill a template so that each part is computed once. No part may be an aggregate or a window."""
+    names = [f'"#{place}"' for place in range(len(parts))]
+    columns = ", ".join(f"{{{place}}} AS {name}" for place, name in enumerate(names))
+    return fill(f"(SELECT {template.format(*names)} FROM (SELECT {columns}))", *parts)
+
+
+def repeating(template: str, nodes: list[Any], *parts: Sql) -> Sql | None:
+    """Fill a template that repeats the SQL of some nodes. Return None if one call of Python is the better way."""
+    inner = [each for node in nodes for each in walk(node)]
+    if not any(isinstance(each, Col | Ref | models.sql.Query | models.Aggregate) for each in inner):
+        return None  # SQLite computes a constant only once
+    if all(isinstance(node, Col | Ref | models.Value | models.functions.Now) for node in nodes):
+        return fill(template, *parts)
+    if not any(node.contains_aggregate or node.contains_over_clause for node in nodes):
+        return once(template, *parts) if all(map(_is_known, inner)) else None  # raw SQL may hide an aggregate
+    found = with_literals(fill(template, *parts))
+    return found if all(map(may_repeat, nodes)) and is_short(found) else None
+
+
+def with_literals(part: Sql) -> Sql:
+    """Write integers and plain words into the SQL. SQLite computes equal aggregates once if they lack parameters."""
+    sql, params = part
+    spellings, remaining = [], []
+    for value in params:
+        if isinstance(value, int) and abs(value) < 2**63:
+            spellings.append(f"({int(value)})")
+        elif type(value) is str and _PLAIN_TEXT.fullmatch(value):
+            spellings.append(f"'{value}'")
+        else:
+            spellings.append("%s")
+            remaining.append(value)
+    return sql.replace("%%", "%%%%") % tuple(spellings), remaining
+
+
+def either(*conditions: Sql | None) -> Sql | None:
+    """Return the disjunction of those conditions that are given, or None if none is."""
+    found = None
+    for each in filter(None, conditions):
+        found = fill("{0} OR {1}", found, each) if found and found != each else each
+    return found
+
+
+def unless(rare: Sql | None, slow: Sql, fast: Sql) -> Sql:
+    """Return the SQL that computes ``slow`` in the rare rows, and ``fast`` in all others."""
+    return fast if rare is None else fill("iif({0}, {1}, {2})", rare, slow, fast)

@@ -1,0 +1,357 @@
+"""Decimals as whole numbers of their last place, such as cents, with which SQLite computes exactly."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from django.core.exceptions import EmptyResultSet, FullResultSet
+from django.db import models
+from django.db.models import functions
+from django.db.models.expressions import Col, CombinedExpression, Ref
+
+from ..functions.decimals import STORED_DIGITS
+from ..translations import Sql
+from . import types
+from .decimals import column_bound, is_computed, literal
+from .float4 import is_real
+from .rewriting import either, is_deep, is_short, may_repeat
+from .sql import Rewritten, call, fill, ordinary
+from .types import number_of, rule_for, type_of
+
+LIMIT: Final[int] = 10**STORED_DIGITS - 1
+MAX_ROWS: Final = 10**10
+_MAX_BRANCHES: Final = 30
+
+
+class Units(NamedTuple):
+    """A decimal as ``count`` units of 10 to the power of minus ``places``.
+
+    - ``bound`` is the greatest absolute count that the types of the columns allow.
+    - ``rare`` is true for the rows that need Python. In all other rows, the count is exact and within :data:`LIMIT`.
+    - ``varying`` computes the number of places that PostgreSQL shows, if that is not always ``places``.
+    - ``rough`` is the count without its roundings, which is quicker to test against a limit.
+    """
+
+    count: Sql
+    places: int
+    bound: float
+    rare: Sql | None = None
+    varying: Sql | None = None
+    rough: Sql | None = None
+
+    @property
+    def shown(self) -> Sql:
+        return self.varying or literal(self.places)
+
+    @property
+    def number(self) -> Sql:
+        return fill(f"({{0}} / 1e{self.places})", self.count) if self.places else self.count
+
+    @property
+    def rough_number(self) -> Sql:
+        return fill(f"({{0}} / 1e{self.places})", self.rough or self.count)
+
+    @property
+    def text(self) -> Sql:
+        return fill("iif({0} NOTNULL, printf('%%.*f', {1}, {2} + 0.0), NULL)", self.count, self.shown, self.number)
+
+    def limited(self, limit: int = LIMIT) -> Units:
+        """Count the rows beyond a limit as rare."""
+        if self.bound <= limit:
+            return self
+        beyond = fill(f"{{0}} NOT BETWEEN -{limit}.0 AND {limit}.0", self.rough or self.count)
+        return self._replace(rare=either(self.rare, beyond))
+
+    def padded(self, places: int) -> Units:
+        """Return the same value in units of at least so many places."""
+        if places <= self.places:
+            return self
+        factor = 10 ** (places - self.places)
+        return self.times(Units(literal(factor), places - self.places, factor))._replace(varying=self.shown)
+
+    def times(self, other: Units) -> Units:
+        """Return the product."""
+        return Units(
+            fill("({0} * {1})", self.count, other.count),
+            self.places + other.places,
+            max(self.bound, 1) * max(other.bound, 1),
+            either(self.rare, other.rare),
+            (self.varying or other.varying) and fill("({0} + {1})", self.shown, other.shown),
+            fill("({0} * {1})", self.rough or self.count, other.rough or other.count),
+        ).limited()
+
+
+def aligned(*parts: Units) -> list[Units]:
+    """Return decimals in one unit."""
+    return [each.padded(max(part.places for part in parts)) for each in parts]
+
+
+def unwrapped(node: Any) -> Any:
+    """Return the node within any ExpressionWrapper."""
+    return unwrapped(node.expression) if type(node) is models.ExpressionWrapper else node
+
+
+def units_of(node: Any, compiler: Any) -> Units | None:
+    """Return an integer or a `numeric` in units, or None if only Python can compute it."""
+    node = unwrapped(node)
+    if type(node) is models.Value and node.value is None:
+        return Units(literal(None), 0, 0)
+    kind, places, _ = type_of(node)
+    if kind not in {"integer", "numeric"} or (places or 0) >= STORED_DIGITS or is_deep(node):
+        return None
+    rule = rule_for(RULES, node) if type(node) is models.Value or is_computed(node) else _given
+    try:
+        found = rule(node, compiler) if rule else None
+    except (EmptyResultSet, FullResultSet):
+        return None
+    if found is None or found.places >= STORED_DIGITS or not is_short(found.count, found.rare or found.count):
+        return None
+    return found._replace(varying=None) if places == found.places else found
+
+
+def _constant(node: Any, _compiler: Any) -> Units | None:
+    constant, places = number_of(node), type_of(node).places
+    if constant is None or places is None:
+        return None
+    numerator, denominator = constant.as_integer_ratio()
+    count = numerator * 10**places // denominator
+    return Units(("%s", [count]), places, abs(count)) if abs(count) <= LIMIT else None
+
+
+def _given(node: Any, compiler: Any) -> Units | None:
+    """Return a node whose number is exact, such as a column."""
+    kind, places, _ = type_of(node)
+    if places is None or not may_repeat(node):
+        return None
+    sql = ordinary(node, compiler)
+    if kind == "integer":
+        return Units(sql, 0, _bound(node)).limited()
+    return _scaled(sql, places, _bound(node) * 10**places - 1)
+
+
+def _scaled(number: Sql, places: int, bound: float) -> Units:
+    rough = fill(f"({{0}} * 1e{places})", number)
+    return Units(call("round", rough), places, bound, rough=rough).limited()
+
+
+def _bound(node: Any) -> float:
+    if isinstance(node, models.Count | functions.Extract):
+        return MAX_ROWS
+    if (constant := number_of(node)) is not None:
+        return abs(float(constant)) + 1
+    if unwrap := rule_for(types.WRAPPED, node):
+        return _bound(unwrap(node))
+    if isinstance(node, types.CHOOSING):
+        return max(
+            (_bound(each) for each in types.branches(node) if getattr(each, "value", 0) is not None), default=1
+        )
+    _, places, bits = type_of(node)
+    bound = column_bound(node, bits, places or 0) if bits or isinstance(node, Col) else math.inf
+    return bound if bound < 1e30 else math.inf
+
+
+def places_in(text: Sql) -> Sql:
+    """Return the number of places of an exact form."""
+    return fill("max(length({0}) - instr({0} || '.', '.'), 0)", text)
+
+
+def _reference(node: Any, compiler: Any) -> Units | None:
+    """Return a column of a subquery in FROM, which has the exact form."""
+    sql, places = node.as_sql(compiler, compiler.connection), type_of(node).places
+    if places is not None:
+        return _scaled(sql, places, math.inf)
+    source = units_of(node.source, compiler) if compiler.selects_exactly else None
+    return source and _scaled(sql, source.places, source.bound)._replace(varying=places_in(sql))
+
+
+def _operator(node: Any, compiler: Any) -> Units | None:
+    first = units_of(node.lhs, compiler) if node.connector in {"+", "-", "*", "%%"} else None
+    if first is None or (second := units_of(node.rhs, compiler)) is None:
+        return None
+    if node.connector == "*":
+        return first.times(second)
+    first, second = aligned(first, _as_divisor(second, node.rhs) if node.connector == "%%" else second)
+    count = fill(f"({{0}} {node.connector} {{1}})", first.count, second.count)
+    rare, shown = either(first.rare, second.rare), call("max", first.shown, second.shown)
+    return Units(count, first.places, first.bound + second.bound, rare, shown).limited()
+
+
+def _absolute(node: Any, compiler: Any) -> Units | None:
+    found = units_of(node.lhs, compiler)
+    return found and found._replace(count=fill("abs({0} + 0.0)", found.count), rough=None)
+
+
+def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None] = units_of) -> Units | None:
+    """Return a node that chooses a branch. A branch that is not reached must not be tested, since it may fail."""
+    branches = types.branches(node)
+    if len(branches) > _MAX_BRANCHES or not may_repeat(node):
+        return None
+    parts = aligned(*filter(None, (convert(each, compiler) for each in branches)))
+    if len(parts) < len(branches):
+        return None
+    counts, rare = [each.count for each in parts], either(*(each.rare for each in parts))
+    places, bound = parts[0].places, max(each.bound for each in parts)
+    if isinstance(node, models.Case):
+        case = partial(_case, node, compiler)
+        rare = rare and case([each.rare or literal(0) for each in parts])
+        return Units(case(counts), places, bound, rare, case([each.shown for each in parts]))
+    if isinstance(node, functions.Greatest | functions.Least):
+        function, neutral = ("max", "-9e999") if isinstance(node, functions.Greatest) else ("min", "9e999")
+        extreme = call(function, *(fill(f"ifnull({{0}}, {neutral})", each) for each in counts))
+        count = fill(f"nullif({{0}}, {neutral})", extreme)
+    else:
+        count = call(node.function, *counts)
+    rare, shown = parts[-1].rare, parts[-1].shown
+    for each in reversed(parts[:-1]):
+        if rare and isinstance(node, functions.Coalesce):
+            rare = fill("iif({0} ISNULL, {1}, 0)", each.count, rare)
+        rare, shown = either(each.rare, rare), fill("iif({0} = {1}, {2}, {3})", each.count, count, each.shown, shown)
+    return Units(count, places, bound, rare, shown)
+
+
+def _case(node: Any, compiler: Any, results: list[Sql]) -> Sql:
+    branches = (Rewritten(node, partial(lambda sql, *_: sql, each)) for each in results)
+    found: Sql = types.with_branches(node, lambda _: next(branches)).as_sql(compiler, compiler.connection)
+    return found
+
+
+# ---- quotients and rounding
+
+
+def _as_divisor(units: Units, node: Any) -> Units:
+    return units if number_of(node) else units._replace(rare=either(units.rare, fill("{0} = 0", units.count)))
+
+
+def fraction_of(node: Any, compiler: Any) -> tuple[Units, Units] | None:
+    """Return the dividend and the divisor of a quotient or an average, or None for another node."""
+    node = unwrapped(node)
+    rule = rule_for(FRACTIONS, node) if is_computed(node) else None
+    return rule(node, compiler) if rule else None
+
+
+def _fraction(node: Any, compiler: Any) -> tuple[Units, Units] | None:
+    if node.connector == "/":
+        dividend, divisor = units_of(node.lhs, compiler), units_of(node.rhs, compiler)
+        return (dividend, _as_divisor(divisor, node.rhs)) if dividend and divisor else None
+    for quotient, factor in ((node.lhs, node.rhs), (node.rhs, node.lhs)):
+        # A percentage has the digits of its quotient.
+        if node.connector == "*" and number_of(factor) == 100 and (found := fraction_of(quotient, compiler)):
+            return found[0].times(Units(literal(100), 0, 100)), found[1]
+    return None
+
+
+def rounded(node: Any, compiler: Any, places: int, function: str = "round") -> Units | None:
+    """Return a number, rounded to some places by SQLite's `round`, `ceil` or `floor`.
+
+    PostgreSQL first rounds a quotient to 17 digits or more, and SQLite to a float. Neither can cross or reach a half,
+    because a dividend of 15 digits keeps the quotient further from it.
+    """
+    if not 0 <= places < STORED_DIGITS or is_deep(node):
+        return None
+    if exact := units_of(node, compiler):
+        if exact.places <= places:
+            return exact.padded(places)._replace(varying=None)
+        dropped = exact.places - places
+        count = fill(f"{function}({{0}} / 1e{dropped})", exact.count)
+        return Units(count, places, exact.bound / 10**dropped + 1, exact.rare)
+    if fraction := fraction_of(node, compiler):
+        dividend = fraction[0].padded(fraction[1].places + places)
+        divisor = fraction[1].padded(dividend.places - places)
+        if isinstance(types.declared_field(node), models.FloatField):
+            divisor = divisor.limited(LIMIT // 10 ** (places + 1))  # Django's Round casts it to 15 places first
+        count = fill(f"{function}({{0}} / ({{1}} + 0.0))", dividend.count, divisor.count)
+        by_constant = getattr(node, "connector", None) == "/" and number_of(node.rhs)
+        bound = dividend.bound / divisor.bound + 1 if by_constant else dividend.bound
+        return Units(count, places, bound, either(dividend.rare, divisor.rare))
+    if rule_for(RULES, node) is _choice and is_computed(node) and not isinstance(node, functions.NullIf):
+        found = _choice(node, compiler, partial(rounded, places=places, function=function))
+        return found and found._replace(varying=None)
+    if function != "round" or (estimate := _estimate(node, compiler)) is None:
+        return None
+    # Below this size, the error is less than 1/10,000 of the last place.
+    large = fill(f"{{0}} + 1 > 1e{9 - places}", estimate.size)
+    near_half = fill(f"abs({{0}} * 1e{places + 4}) %% 10000 BETWEEN 4999 AND 5000", estimate.value)
+    count = fill(f"round({{0}} * 1e{places})", estimate.value)
+    return Units(count, places, estimate.bound * 10**places + 1, either(estimate.rare, large, near_half))
+
+
+class _Estimate(NamedTuple):
+    """A float whose error is below 1e-13 of ``size``, except in the rare rows. ``bound`` is the greatest size."""
+
+    value: Sql
+    size: Sql
+    bound: float
+    rare: Sql | None
+
+
+def _estimate(node: Any, compiler: Any) -> _Estimate | None:
+    """Estimate a float's decimal, or arithmetic on quotients."""
+    node = unwrapped(node)
+    if type_of(node) == types.FLOAT and may_repeat(node) and not is_real(node):
+        value, bound, rare = ordinary(node, compiler), math.inf, None
+    elif exact := units_of(node, compiler):
+        value, bound, rare = exact.rough_number, exact.bound / 10**exact.places, exact.rare
+    elif fraction := fraction_of(node, compiler):
+        dividend, divisor = fraction
+        value = fill("({0} / {1})", dividend.rough_number, divisor.rough_number)
+        bound, rare = dividend.bound * 10 ** (divisor.places - dividend.places), either(dividend.rare, divisor.rare)
+    elif type(node) is CombinedExpression and is_computed(node) and node.connector in {"+", "-", "*"}:
+        first, second = _estimate(node.lhs, compiler), _estimate(node.rhs, compiler)
+        if first is None or second is None:
+            return None
+        value, rare = (
+            fill(f"({{0}} {node.connector} {{1}})", first.value, second.value),
+            either(first.rare, second.rare),
+        )
+        if node.connector == "*":
+            return _Estimate(value, fill("({0} * {1})", first.size, second.size), first.bound * second.bound, rare)
+        return _Estimate(value, fill("({0} + {1})", first.size, second.size), first.bound + second.bound, rare)
+    else:
+        return None
+    return _Estimate(value, call("abs", value), max(bound, 1), rare) if is_short(value) else None
+
+
+def nearest(node: Any, compiler: Any) -> tuple[Sql, Sql | None] | None:
+    """Return the number that is nearest to a `numeric`, and the condition for the rare rows in which it is not."""
+    if exact := units_of(node, compiler):
+        return exact.number, exact.rare
+    if fraction := fraction_of(node, compiler):
+        dividend, divisor = aligned(*fraction)
+        return fill("({0} / ({1} + 0.0))", dividend.count, divisor.count), either(dividend.rare, divisor.rare)
+    return None
+
+
+def _round(node: Any, compiler: Any) -> Units | None:
+    places = number_of(node.source_expressions[1])
+    return None if places is None else rounded(node.lhs, compiler, int(places))
+
+
+def fitted(node: Any, compiler: Any, field: Any) -> Units | None:
+    """Return a number as a decimal field holds it. A row that overflows the field is rare."""
+    if field.max_digits is None or field.decimal_places is None:
+        return units_of(node, compiler)
+    found, limit = rounded(node, compiler, int(field.decimal_places)), 10 ** min(int(field.max_digits), 99) - 1
+    if found and limit < LIMIT:
+        found = found.limited(limit)
+    return found and found._replace(bound=min(found.bound, limit))
+
+
+RULES: Final[dict[type, Callable[[Any, Any], Units | None]]] = {
+    **dict.fromkeys((models.Case, functions.Coalesce, functions.Greatest, functions.Least), _choice),
+    functions.NullIf: _choice,
+    CombinedExpression: _operator,
+    functions.Abs: _absolute,
+    functions.Round: _round,
+    functions.Ceil: lambda node, compiler: rounded(node.lhs, compiler, 0, "ceil"),
+    functions.Floor: lambda node, compiler: rounded(node.lhs, compiler, 0, "floor"),
+    functions.Cast: lambda node, compiler: fitted(
+        node.source_expressions[0], compiler, types.column_field(node.output_field)
+    ),
+    models.Value: _constant,
+    Ref: _reference,
+}
+FRACTIONS: Final[dict[type, Callable[[Any, Any], tuple[Units, Units] | None]]] = {CombinedExpression: _fraction}
+"""For each class of computed node, the function that gives its units or its fraction. ``totals`` adds aggregates."""

@@ -1,0 +1,7 @@
+CREATE INDEX "sale_amount" ON "queries_indexedsale" ((CAST((CASE WHEN (abs("price" + 0.0) * abs("n" + 0.0)) >= 1e12 THEN pg1_number(pg1_decimal_multiply(pg1_decimal("price", 2), "n")) ELSE (round(("price" * "n") * 1e2) / 1e2) END) AS NUMERIC)))
+CREATE INDEX "sale_day" ON "queries_indexedsale" ((django_datetime_cast_date("at", 'UTC', 'UTC')))
+CREATE INDEX "sale_delay" ON "queries_indexedsale" ((pg1_between("paid", "at")))
+CREATE INDEX "sale_hour" ON "queries_indexedsale" ((django_datetime_extract('hour', "at", 'UTC', 'UTC')))
+CREATE INDEX "sale_loss" ON "queries_indexedsale" ("n") WHERE "cost" > (round(("price" * (2.0)) * 1e2) / 1e2)
+CREATE INDEX "sale_net" ON "queries_indexedsale" ((CAST((pg1_number(pg1_decimal_round(pg1_decimal_divide(pg1_decimal("price", 2), '1.19'), 2))) AS NUMERIC)))
+CREATE INDEX "sale_paid" ON "queries_indexedsale" ("paid")
