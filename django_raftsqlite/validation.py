@@ -60,6 +60,7 @@ def check_settings(
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
     found += compatibility_checks.of_constraints(configurations)
+    found += compatibility_checks.of_decimals(configurations)
     found += contrib_checks.of_models(configurations)
     return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
 

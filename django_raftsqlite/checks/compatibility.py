@@ -8,11 +8,12 @@ from typing import Any
 
 from django.apps import apps
 from django.core import checks
-from django.db import Error, connections, router
+from django.db import Error, connections, models, router
 
 from ..configuration import Configuration
 from ..consistency import reads
 from ..postgresql.constraints import DEFERRABLE_HINT, deferrable_faults
+from ..postgresql.functions.decimals import STORED_DIGITS
 from ..postgresql.marker import stored_compatibility
 
 
@@ -24,6 +25,28 @@ def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[chec
         if any(meta.can_migrate(connections[each]) and router.allow_migrate_model(each, model) for each in aliases):
             for fault in deferrable_faults(model, meta.constraints):
                 yield checks.Error(fault, hint=DEFERRABLE_HINT, obj=model, id="raftsqlite.E030")
+
+
+def of_decimals(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Warn of the fields with so many places that a third does not fit."""
+    for alias, configuration in configurations.items():
+        if configuration.compatibility != "postgresql" or configuration.round_decimals:
+            continue
+        ours = (model for model in apps.get_models() if router.allow_migrate_model(alias, model))
+        if names := [str(field) for model in ours for field in model._meta.local_fields if _refuses_a_third(field)]:
+            yield checks.Warning(
+                f"{alias}: SQLite keeps {STORED_DIGITS} digits of a decimal, so saving a value such as 1/3 raises "
+                f"DataError in these fields: {', '.join(names)}.",
+                hint='Set OPTIONS["round_decimals"] = True to round such values, or use fewer decimal_places.',
+                id="raftsqlite.W060",
+            )
+
+
+def _refuses_a_third(field: Any) -> bool:
+    if not isinstance(field, models.DecimalField):
+        return False
+    places: Any = field.decimal_places  # Django's own check names a value that is no number
+    return places is None or (str(places).isdecimal() and int(places) > STORED_DIGITS)
 
 
 def of_database(connection: Any) -> Iterator[checks.CheckMessage]:

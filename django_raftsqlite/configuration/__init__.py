@@ -32,6 +32,7 @@ from .sql import (
     read_isolation_level,
     read_level,
     read_registrars,
+    read_round_decimals,
     read_transaction_mode,
 )
 from .values import (
@@ -66,6 +67,7 @@ class Configuration:
     slow_statement: float | None = None
     read_committed: bool = False
     compatibility: str = "sqlite"
+    round_decimals: bool = False
 
 
 def configure(
@@ -180,4 +182,5 @@ def _read_own(given: Given) -> Configuration:
         slow_statement=None if given.option("slow_statement") is None else read_seconds(given, "slow_statement"),
         read_committed=read_committed,
         compatibility=compatibility,
+        round_decimals=read_round_decimals(given),
     )

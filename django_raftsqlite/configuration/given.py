@@ -26,6 +26,7 @@ OPTIONS = (
     "timeout",
     "lease_timeout",
     "compatibility",
+    "round_decimals",
     "isolation_level",
     "transaction_mode",
     "slow_statement",

@@ -37,6 +37,14 @@ def read_compatibility(given: Given) -> str:
     return "sqlite"
 
 
+def read_round_decimals(given: Given) -> bool:
+    """Return whether a decimal with more digits than SQLite keeps is rounded, and not refused."""
+    value = given.option("round_decimals")
+    if not isinstance(value, bool | None):
+        given.problem("E007", "round_decimals", f"is {value!r}.", "Write True or False.")
+    return value is True
+
+
 def read_isolation_level(given: Given, default: str) -> str:
     """Return one of ISOLATION_LEVELS. The option may also be a member of psycopg's ``IsolationLevel``."""
     value = given.option("isolation_level")

@@ -13,11 +13,12 @@ from typing import Any
 
 from django.db import DataError, models
 from django.db.models.expressions import DatabaseDefault
+from django.db.models.sql import InsertQuery, UpdateQuery
 from django.utils.dateparse import parse_duration
 
 from .. import exceptions
 from .containers import is_array, is_container, stored
-from .expressions import casts, containers, decimals, quick_decimals, search, types
+from .expressions import casts, containers, decimals, quick_decimals, search, types, wide_decimals
 from .expressions.rewriting import may_rewrite
 from .expressions.sql import Rewritten, call, fill, ordinary, refusal
 from .functions import casts as cast_functions
@@ -53,7 +54,8 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     try:
         return _fitted(column, value, connection)
     except exceptions.DataError as error:
-        raise DataError(f"{error} (in {field})") from None
+        hint = '. OPTIONS["round_decimals"] = True rounds such values.' if "stored exactly" in str(error) else ""
+        raise DataError(f"{error} (in {field}){hint}") from None
 
 
 def _fitted(column: Any, value: Any, connection: Any) -> Any:
@@ -64,6 +66,8 @@ def _fitted(column: Any, value: Any, connection: Any) -> Any:
     elif isinstance(value, int) and (bits := _target(column).bits):
         return in_range(value, bits)
     elif isinstance(value, Decimal) and _target(column).kind == "numeric":
+        if wide_decimals.rounds(connection):
+            value = wide_decimals.shortened(column, value)
         return decimal_functions.stored(decimal_functions.checked(value), column.max_digits, column.decimal_places)
     return value
 
@@ -103,8 +107,12 @@ def _parsed(text: str, column: Any) -> Any:
 
 
 def _as_decimal(node: Any, compiler: Any, column: Any) -> Sql:
-    size = map(decimals.literal, (column.max_digits, column.decimal_places))
-    store, _ = call("pg1_decimal_store", ("{0}", []), *size)
+    size = [decimals.literal(each) for each in (column.max_digits, column.decimal_places)]
+    value: Sql = ("{0}", [])
+    is_write = isinstance(compiler.query, InsertQuery | UpdateQuery)  # a schema does not depend on the option
+    if is_write and wide_decimals.is_wide(column) and wide_decimals.rounds(compiler.connection):
+        value = call("pg1_number", value if column.max_digits is None else call("pg1_decimal_fit", value, *size))
+    store, _ = call("pg1_decimal_store", value, *size)
     quick = quick_decimals.for_column(node, compiler, column, store) if may_rewrite(compiler) else None
     return quick or fill(store, decimals.to_decimal(node, compiler))
 
@@ -129,6 +137,7 @@ class Assigning:
 
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
         """Prepare a value as the field does, and check the result."""
+        value = wide_decimals.as_written(self._field, value)
         return assigned(self._field, self._field.get_db_prep_save(value, connection=connection), connection)
 
 

@@ -18,6 +18,7 @@ from .containers import element_type, is_array, is_container
 from .expressions.containers import as_container
 from .expressions.search import search_type
 from .expressions.types import NUMBERS, column_field, type_of_field
+from .expressions.wide_decimals import as_written
 
 
 def converted_sql(connection: Any, field: Any, source: Any, target: Any) -> str:
@@ -62,6 +63,9 @@ class ColumnEditor(ContainerSchema):
 
     _conversions: list[tuple[Any, Any]] = []
 
+    def _effective_default(self, field):
+        return as_written(field, super()._effective_default(field))  # type: ignore[misc]
+
     def effective_default(self, field):
         return assigned(field, super().effective_default(field), self.connection)
 
@@ -70,7 +74,7 @@ class ColumnEditor(ContainerSchema):
         if not isinstance(default, models.Value):
             field._db_default_expression = assigned_expression(field, default)
         elif type_of_field(field).kind in {*NUMBERS, "text"}:
-            value = field.get_db_prep_save(default.value, self.connection)
+            value = field.get_db_prep_save(as_written(field, default.value), self.connection)
             field._db_default_expression = models.Value(assigned(field, value, self.connection))
         elif default.value is not None:
             # The result stays a constant, which ADD COLUMN needs and plain SQLite understands.

@@ -28,6 +28,7 @@ from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
+from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
@@ -278,7 +279,7 @@ class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
         return super().field_as_sql(field, placeholder, value)
 
     def prepare_value(self, field: Any, value: Any) -> Any:
-        prepared = assigned(field, super().prepare_value(field, value), self.connection)
+        prepared = assigned(field, super().prepare_value(field, as_written(field, value)), self.connection)
         if self.query.on_conflict and field in self._unique_values:
             self._unique_values[field].append(prepared)
         return prepared

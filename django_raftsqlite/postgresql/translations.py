@@ -23,6 +23,7 @@ ORDER: Final = (
     "expressions.json",
     # Each of these takes the nodes of its own types.
     "expressions.float4",
+    "expressions.wide_decimals",
     "expressions.quick_decimals",
     "expressions.decimals",
     "expressions.numbers",

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal as D
+from functools import partial
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -93,6 +94,9 @@ OF_GROUPS = [
     "Sum(F('cost') * F('n'), filter=Q(at__month=3))",
     "Sum(Round(F('price') / D('1.19'), 2))",
     "Sum(Case(When(id__gt=50, then=-F('price')), default=D(0)))",
+    "Sum(Case(When(id__gt=50, then=F('price') * 95 / 100), default='price'))",
+    *(f"Sum(Cast(Cast('n', TextField()), {field}))" for field in ("IntegerField()", "FloatField()")),
+    "Sum(Cast(Concat('n', Value('.5'), output_field=TextField()), DecimalField(max_digits=9, decimal_places=2)))",
     "Avg('price', default=0)",
     "Round(Avg('n'), 1)",
     "Max(F('price') * F('n'))",
@@ -168,6 +172,18 @@ def test_a_quotient_that_was_read_finds_its_own_group(databases: Databases) -> N
         return [means.filter(w=each["w"]).count() for each in means.all()]
 
     assert databases.same(found).value == [1] * 10
+
+
+@pytest.mark.parametrize("field", ["IntegerField()", "FloatField()", "DecimalField(max_digits=9, decimal_places=2)"])
+def test_a_text_is_cast_as_on_postgresql(databases: Databases, field: str) -> None:
+    for text in ("7", "-0.0", "0.3", "1.005", " 7", "7 x", "", "1.", "1e2", "3000000000", "1.2.3", "1 2 add"):
+        cast = f"Cast(Case(When(n__gt=0, then=Value({text!r}))), {field})"
+        databases.same(partial(eval, f"Sale.objects.values_list({cast}).first()", NAMES))
+
+
+def test_a_default_text_is_not_computed(databases: Databases) -> None:
+    code = "Sale.objects.values(v=Coalesce(F('price') * 2, Value('1 2 add'), output_field=DecimalField()))"
+    assert databases.same(partial(eval, code, NAMES)).text == "raises DataError"
 
 
 SERVED = {

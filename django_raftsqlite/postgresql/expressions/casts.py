@@ -16,6 +16,7 @@ from .float4 import is_real
 from .rewriting import repeating, rewritten
 from .sql import Rewritten, argument, by_django, call, fill, is_repeatable, ordinary, refusal
 from .types import MOMENTS, Type, type_of
+from .units import PLACES_IN, UNUSUAL_TEXT
 
 
 def is_difference(node: Any) -> bool:
@@ -113,7 +114,26 @@ def _parsed(node: Any, compiler: Any, target: Type) -> Sql | None:
     if target.kind == "datetime":
         return fill("pg1_parse('datetime', {0}, {1})", sql, ("%s", [compiler.connection.timezone_name]))
     parsed = fill(f"pg1_parse('{INTEGER_NAMES.get(target.bits, target.kind)}', {{0}})", sql)
-    return call("pg1_number", parsed) if target.kind == "numeric" else parsed
+    if target.kind == "numeric":
+        return call("pg1_number", parsed)
+    quick = partial(_quick_number, sql=sql, target=target)
+    return rewritten(node, compiler, quick, partial(convert, target=target)) or parsed
+
+
+def _quick_number(node: Any, _compiler: Any, sql: Sql, target: Type) -> Sql | None:
+    """Let SQLite read the texts that are numbers in their plain spelling."""
+    if target.kind == "integer":
+        fast = "CAST({0} AS INTEGER)"
+        rare = f"{fast} || '' <> {{0}} OR {fast} NOT {within(target.bits)}"
+    elif target.kind == "float":
+        fast, rare = (
+            f"replace({{0}}, '.', '') / ('1e' || {PLACES_IN})",
+            UNUSUAL_TEXT,
+        )  # this division rounds correctly
+    else:
+        return None
+    name = INTEGER_NAMES.get(target.bits, target.kind)
+    return repeating(f"iif({rare}, pg1_parse('{name}', {{0}}), {fast})", [node], sql)
 
 
 _TEMPLATES = {

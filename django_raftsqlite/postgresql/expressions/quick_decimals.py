@@ -14,7 +14,7 @@ from ..functions.decimals import OPERATIONS, STORED_DIGITS
 from ..translations import Sql, translates
 from . import decimals, quick_times, types
 from .decimals import is_computed, literal
-from .rewriting import as_stored, either, once, rewrite, rewritten, unless, walk
+from .rewriting import as_stored, either, once, remembered, rewrite, rewritten, unless, walk
 from .sql import Rewritten, Writer, call, fill
 from .totals import Rows
 from .types import type_of
@@ -27,7 +27,12 @@ from .units import fitted, nearest, rounded, units_of, unwrapped
 def _number(node: Any, compiler: Any) -> Sql | None:
     if isinstance(node, Ref) and not decimals.refers_to_exact(node, compiler):
         return None
-    found = nearest(node, compiler) if is_computed(node) else None
+    return _nearest(node, compiler) if is_computed(node) else None
+
+
+@remembered
+def _nearest(node: Any, compiler: Any) -> Sql | None:
+    found = nearest(node, compiler)
     return found and unless(found[1], call("pg1_number", decimals.exact(node, compiler)), found[0])
 
 
@@ -88,6 +93,8 @@ def exact(node: Any, compiler: Any) -> Sql:
     node = unwrapped(node)
     if _passes_on(node):
         return _by_branch(node, compiler, exact)
+    if type_of(node) == types.UNKNOWN and getattr(node, "value", None) is not None:
+        return decimals.to_decimal(node, compiler)  # a branch's text must not pass for a formula
     needs_text = type_of(node).kind == "numeric" and not isinstance(node, models.Value)
     if needs_text and (found := units_of(node, compiler)):
         return unless(found.rare, decimals.exact(node, compiler), found.text)
@@ -111,11 +118,11 @@ def _formula(node: Any, compiler: Any) -> Sql:
     """
     node = unwrapped(node)
     if isinstance(node, models.Value) or type_of(node).kind != "numeric":
-        return decimals.exact(node, compiler)
+        return exact(node, compiler)
     if not is_computed(node):
         return _operand(node, compiler)
     rows = Rows.of(node, compiler, models.Sum, models.Avg)
-    if rows and (total := rows.total()) and total.rest is None:
+    if rows and (total := rows.total) and total.rest is None:
         found, *higher = (fill(f"{{0}} || 'e{-places}'", count) for count, places in total.parts)
         for each in higher:
             found = _then(found, each, "add")

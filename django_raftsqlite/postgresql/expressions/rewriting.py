@@ -7,10 +7,10 @@ changes, and a query gets that SQL for each expression which a declared index co
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import wraps
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from django.core.exceptions import EmptyResultSet, FieldError, FullResultSet
@@ -21,6 +21,7 @@ from django.utils import timezone
 from ..translations import Sql, Translation, is_customized
 from .sql import Rewritten, Writer, fill, ordinary
 
+_T = TypeVar("_T")
 _UNPREDICTABLE: Final = frozenset(("Func", "Aggregate", "RawSQL", "ExtraWhere", "Random", "UUID4", "UUID7"))
 _MAX_CHARACTERS, _MAX_PARAMETERS = 20_000, 200
 _PLAIN_TEXT: Final = re.compile(r"[\w .:+/-]{0,40}", re.ASCII)
@@ -48,6 +49,20 @@ def rewritten(node: Any, compiler: Any, quick: Translation, stored: Writer = ord
 def rewrite(quick: Translation) -> Translation:
     """Make the decorated translation subject to this module's rule."""
     return wraps(quick)(lambda node, compiler: rewritten(node, compiler, quick))
+
+
+def remembered(function: Callable[[Any, Any], _T]) -> Callable[[Any, Any], _T]:
+    """Call the decorated function once for each node of a compiler. A query needs an aggregate in several forms."""
+
+    @wraps(function)
+    def recall(node: Any, compiler: Any) -> _T:
+        state = compiler.selects_exactly, may_rewrite(compiler), timezone.get_current_timezone_name()
+        key, known = (function, id(node), state), vars(compiler).setdefault("remembered", {})
+        if key not in known:
+            known[key] = function(node, compiler), node  # the node is kept, so that its id is not used again
+        return cast("_T", known[key][0])
+
+    return recall
 
 
 def as_stored(node: Any, compiler: Any, write: Writer = ordinary) -> Sql:

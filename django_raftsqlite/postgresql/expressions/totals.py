@@ -6,6 +6,7 @@ A sum of 64 bits could overflow, so large counts are cut into groups of digits, 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from django.core.exceptions import EmptyResultSet
@@ -14,7 +15,7 @@ from django.db import models
 from ..translations import Sql, is_customized
 from . import decimals
 from .decimals import exact, literal
-from .rewriting import either, is_short, may_repeat, unless, with_literals
+from .rewriting import either, is_short, may_repeat, remembered, unless, with_literals
 from .sql import NO_COLLATION, call, fill, over
 from .types import rule_for, type_of
 from .units import FRACTIONS, MAX_ROWS, RULES, Units, fraction_of, places_in, units_of, unwrapped
@@ -60,13 +61,13 @@ class Rows:
         self._condition = decimals.condition_of(self.aggregate, compiler)
         self.units = units_of(self._source, compiler)
 
-    @classmethod
-    def of(cls, node: Any, compiler: Any, *classes: Any) -> Rows | None:
+    @staticmethod
+    def of(node: Any, compiler: Any, *classes: Any) -> Rows | None:
         """Return the rows of a node that is such an aggregate, or such a window. Otherwise, return None."""
         aggregate = getattr(node, "source_expression", node)
         if isinstance(aggregate, classes) and not (aggregate.distinct or is_customized(aggregate)):
             with suppress(EmptyResultSet):
-                return cls(node, compiler)
+                return _rows(node, compiler)
         return None
 
     def _computed(self, function: str, value: Sql, only: Sql | None = None) -> Sql:
@@ -78,6 +79,7 @@ class Rows:
         sql = call(function, call("iif", where, value, _NULL) if where else value)  # see `over` on FILTER
         return with_literals(over(self._node, self._compiler, lambda *_: sql))
 
+    @cached_property
     def _slow(self) -> Sql:
         return exact(self._source, self._compiler)
 
@@ -87,13 +89,14 @@ class Rows:
             return self._computed("count", self.units.rough or self.units.count)
         return self._computed("count", self._compiler.compile(self._source))
 
+    @cached_property
     def total(self) -> Total | None:
-        """Return the sum of the values, or None if only Python can add them."""
-        return self._sum(self.units, self._slow()) if self.units else self._sum_of_quotients()
+        """The sum of the values, or None if only Python can add them."""
+        return self._sum(self.units, self._slow) if self.units else self._sum_of_quotients()
 
     def squares(self, units: Units) -> Total:
         """Return the sum of the squares."""
-        return self._sum(units.times(units), call("pg1_decimal_multiply", self._slow(), self._slow()))
+        return self._sum(units.times(units), call("pg1_decimal_multiply", self._slow, self._slow))
 
     def _sum(self, units: Units, slow: Sql) -> Total:
         groups = _groups(units)
@@ -147,11 +150,12 @@ class Rows:
         rare = either(dividend.rare, divisor.rare, fill(other_places, *operands))
         if not is_short(groups[0][0]):
             return None
-        return self._with_rest(groups, fill(f"20 - 4 * {drops}", *operands), rare, self._slow())
+        return self._with_rest(groups, fill(f"20 - 4 * {drops}", *operands), rare, self._slow)
 
     def sum_in_units(self, units: Units) -> Units:
         """Return the sum as one count."""
-        total = self._sum(units, self._slow())
+        total = self.total
+        assert total is not None
         count = total.parts[-1][0]
         for lower, _ in reversed(total.parts[:-1]):
             count = fill(f"({{0}} * {_GROUP} + {{1}})", count, lower)
@@ -164,10 +168,15 @@ class Rows:
         usual = Units(self._computed(function, unless(units.rare, _NULL, units.count)), units.places, units.bound)
         if units.rare is None:
             return usual, usual.text
-        value = fill("CAST({0} AS TEXT) COLLATE pg1_decimal", self._slow())
+        value = fill("CAST({0} AS TEXT) COLLATE pg1_decimal", self._slow)
         rest = fill(NO_COLLATION, self._computed(function, value, units.rare))
         both = call("pg1_decimal_extreme", literal(function == "MAX"), usual.text, rest)
         return usual._replace(rare=fill("{0} NOTNULL", rest)), both
+
+
+@remembered
+def _rows(node: Any, compiler: Any) -> Rows:
+    return Rows(node, compiler)
 
 
 def _units(node: Any, compiler: Any) -> Units | None:
@@ -191,7 +200,7 @@ def _from_totals(rows: Rows) -> Sql | None:
     aggregate, units = rows.aggregate, rows.units
     if isinstance(aggregate, models.Max | models.Min):
         return rows.extreme(units)[1] if units and type_of(aggregate).places is not None else None
-    if (total := rows.total()) is None:
+    if (total := rows.total) is None:
         return None
     if isinstance(aggregate, models.Sum):
         return total.exact

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from fractions import Fraction
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -17,12 +18,13 @@ from ..translations import Sql
 from . import types
 from .decimals import column_bound, is_computed, literal
 from .float4 import is_real
-from .rewriting import either, is_deep, is_short, may_repeat
+from .rewriting import either, is_deep, is_short, may_repeat, repeating
 from .sql import Rewritten, call, fill, ordinary
 from .types import number_of, rule_for, type_of
 
 LIMIT: Final[int] = 10**STORED_DIGITS - 1
 MAX_ROWS: Final = 10**10
+PLACES_IN: Final = "max(length({0}) - instr({0} || '.', '.'), 0)"
 _MAX_BRANCHES: Final = 30
 
 
@@ -56,7 +58,12 @@ class Units(NamedTuple):
 
     @property
     def text(self) -> Sql:
-        return fill("iif({0} NOTNULL, printf('%%.*f', {1}, {2} + 0.0), NULL)", self.count, self.shown, self.number)
+        text = fill(f"printf('%%.{self.places}f', {{0}} + 0.0)", self.number)
+        if self.varying:
+            # A quotient shows more places than a float has, and those are zeros.
+            digits, zeros = f"min({{1}}, {self.places}), {{0}} + 0.0", f"max({{1}} - {self.places}, 0)"
+            text = fill(f"printf('%%.*f%%.*s', {digits}, {zeros}, hex(zeroblob(256)))", self.number, self.varying)
+        return fill("iif({0} NOTNULL, {1}, NULL)", self.count, text)
 
     def limited(self, limit: int = LIMIT) -> Units:
         """Count the rows beyond a limit as rare."""
@@ -155,7 +162,7 @@ def _bound(node: Any) -> float:
 
 def places_in(text: Sql) -> Sql:
     """Return the number of places of an exact form."""
-    return fill("max(length({0}) - instr({0} || '.', '.'), 0)", text)
+    return fill(PLACES_IN, text)
 
 
 def _reference(node: Any, compiler: Any) -> Units | None:
@@ -168,6 +175,8 @@ def _reference(node: Any, compiler: Any) -> Units | None:
 
 
 def _operator(node: Any, compiler: Any) -> Units | None:
+    if node.connector == "/":
+        return _terminating(node, compiler)
     first = units_of(node.lhs, compiler) if node.connector in {"+", "-", "*", "%%"} else None
     if first is None or (second := units_of(node.rhs, compiler)) is None:
         return None
@@ -225,6 +234,23 @@ def _as_divisor(units: Units, node: Any) -> Units:
     return units if number_of(node) else units._replace(rare=either(units.rare, fill("{0} = 0", units.count)))
 
 
+def _terminating(node: Any, compiler: Any) -> Units | None:
+    """Return a quotient by a constant such as 100 or 4, which is a product with the constant's inverse."""
+    divisor = number_of(node.rhs)
+    if not divisor or not 1 <= divisor < 10_000:
+        return None
+    inverse = 1 / Fraction(divisor)
+    places = next((each for each in range(1, 4) if 10**each % inverse.denominator == 0), None)
+    if places is None or (dividend := units_of(node.lhs, compiler)) is None:
+        return None
+    # PostgreSQL shows 16 places from this count on, and four fewer for each further factor of 10,000.
+    border, factor = (int(divisor) + 1) * 10**dividend.places, int(inverse * 10**places)
+    steps = [f"WHEN {{0}} < {border}e{power} THEN {20 - power}" for power in range(-16, 16, 4) if border > 10**-power]
+    shown = fill(f"CASE WHEN {{0}} = 0 THEN 20 {' '.join(steps)} ELSE 4 END", call("abs", dividend.count))
+    shown = call("max", shown, dividend.shown, literal(type_of(node.rhs).places))
+    return dividend.times(Units(literal(factor), places, factor))._replace(varying=shown)
+
+
 def fraction_of(node: Any, compiler: Any) -> tuple[Units, Units] | None:
     """Return the dividend and the divisor of a quotient or an average, or None for another node."""
     node = unwrapped(node)
@@ -244,13 +270,11 @@ def _fraction(node: Any, compiler: Any) -> tuple[Units, Units] | None:
 
 
 def rounded(node: Any, compiler: Any, places: int, function: str = "round") -> Units | None:
-    """Return a number, rounded to some places by SQLite's `round`, `ceil` or `floor`.
-
-    PostgreSQL first rounds a quotient to 17 digits or more, and SQLite to a float. Neither can cross or reach a half,
-    because a dividend of 15 digits keeps the quotient further from it.
-    """
+    """Return a number, rounded to some places by SQLite's `round`, `ceil` or `floor`."""
     if not 0 <= places < STORED_DIGITS or is_deep(node):
         return None
+    if type_of(node) == types.TEXT:
+        return _parsed(node, compiler, places)
     if exact := units_of(node, compiler):
         if exact.places <= places:
             return exact.padded(places)._replace(varying=None)
@@ -258,18 +282,30 @@ def rounded(node: Any, compiler: Any, places: int, function: str = "round") -> U
         count = fill(f"{function}({{0}} / 1e{dropped})", exact.count)
         return Units(count, places, exact.bound / 10**dropped + 1, exact.rare)
     if fraction := fraction_of(node, compiler):
-        dividend = fraction[0].padded(fraction[1].places + places)
-        divisor = fraction[1].padded(dividend.places - places)
-        if isinstance(types.declared_field(node), models.FloatField):
-            divisor = divisor.limited(LIMIT // 10 ** (places + 1))  # Django's Round casts it to 15 places first
-        count = fill(f"{function}({{0}} / ({{1}} + 0.0))", dividend.count, divisor.count)
-        by_constant = getattr(node, "connector", None) == "/" and number_of(node.rhs)
-        bound = dividend.bound / divisor.bound + 1 if by_constant else dividend.bound
-        return Units(count, places, bound, either(dividend.rare, divisor.rare))
+        return _rounded_fraction(unwrapped(node), fraction, places, function)
     if rule_for(RULES, node) is _choice and is_computed(node) and not isinstance(node, functions.NullIf):
         found = _choice(node, compiler, partial(rounded, places=places, function=function))
         return found and found._replace(varying=None)
-    if function != "round" or (estimate := _estimate(node, compiler)) is None:
+    return _rounded_estimate(node, compiler, places) if function == "round" else None
+
+
+def _rounded_fraction(node: Any, fraction: tuple[Units, Units], places: int, function: str) -> Units:
+    """Round a quotient, which PostgreSQL first rounds to 17 digits or more, and SQLite to a float.
+
+    Neither of these can reach or cross a half, because a dividend of 15 digits keeps the quotient further from it.
+    """
+    dividend = fraction[0].padded(fraction[1].places + places)
+    divisor = fraction[1].padded(dividend.places - places)
+    # Django's Round casts a declared float, such as an average of integers, to 15 places first.
+    divisor = divisor.limited(LIMIT // 10 ** (places + 1))
+    count = fill(f"{function}({{0}} / ({{1}} + 0.0))", dividend.count, divisor.count)
+    by_constant = getattr(node, "connector", None) == "/" and number_of(node.rhs)
+    bound = dividend.bound / divisor.bound + 1 if by_constant else dividend.bound
+    return Units(count, places, bound, either(dividend.rare, divisor.rare))
+
+
+def _rounded_estimate(node: Any, compiler: Any, places: int) -> Units | None:
+    if (estimate := _estimate(node, compiler)) is None:
         return None
     # Below this size, the error is less than 1/10,000 of the last place.
     large = fill(f"{{0}} + 1 > 1e{9 - places}", estimate.size)
@@ -327,6 +363,17 @@ def nearest(node: Any, compiler: Any) -> tuple[Sql, Sql | None] | None:
 def _round(node: Any, compiler: Any) -> Units | None:
     places = number_of(node.source_expressions[1])
     return None if places is None else rounded(node.lhs, compiler, int(places))
+
+
+UNUSUAL_TEXT: Final = f"length({{0}}) > {STORED_DIGITS} OR printf('%%.*f', {PLACES_IN}, {{0}} + 0.0) <> {{0}}"
+"""The template that tells whether a text is anything else than a short decimal in its plain spelling."""
+
+
+def _parsed(node: Any, compiler: Any, places: int) -> Units | None:
+    sql, scaled = ordinary(node, compiler), f"round({{0}} * 1e{places})"
+    rare = f"({UNUSUAL_TEXT} OR {PLACES_IN} > {places} OR abs({scaled}) > {LIMIT})"
+    found = repeating(rare, [node], sql) if may_repeat(node) else None
+    return found and Units(fill(scaled, sql), places, math.inf, found)
 
 
 def fitted(node: Any, compiler: Any, field: Any) -> Units | None:

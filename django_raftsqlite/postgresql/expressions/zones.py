@@ -80,7 +80,7 @@ class Table(NamedTuple):
 @lru_cache(maxsize=1024)
 def table(stored: str, local: str) -> Table:
     """Return the table for two zones. Its `+` keeps SQLite from trying to read each text as a number."""
-    year = datetime.now().year
+    year = min(max(datetime.now().year, 2026), 9000)  # a project's tests may set any date
     found = periods(stored, local, datetime(year - _YEARS_BACK, 1, 1), datetime(year + _YEARS_AHEAD, 1, 1))
     recent = f"+{{0}} BETWEEN '{found[0].start.year}' AND '{found[-1].end.year}'"
     hours = [each.shift / timedelta(hours=1) for each in found]

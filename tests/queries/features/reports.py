@@ -108,11 +108,12 @@ reports.add(
     "paid__<any.operator>=F('at') + timedelta(days=1)",
 )
 reports.add("money", "F('price')", "F('cost')", "(F('price') * F('n'))", leaf=True)
-reports.add("money.operand", "<money>", "F('n')", *each("D('{}')", "1.19 0.08 100 -2.0 12345.6"))
+reports.add("money.operand", "<money>", "F('n')", *each("D('{}')", "1.19 0.08 100 100 2.5 8 -2.0 12345.6"))
 reports.add("money", *each("(<money> {} <money.operand>)", "+ - * / / %"), "Round(<money> / <money.operand>, 2)")
 reports.add("money", "Round(<money>, 1)", "Round(<money> - <money> / <money.operand>, 2)", "Floor(<money>)")
 reports.add("money", "Coalesce(<money>, D(0))", "Greatest(<money>, <money>)", "Abs(<money>)", weight=0.5)
 reports.add("money", "Case(When(n__gt=2, then=<money>), default=D('0.5'))", "NullIf(<money>, D(1))", weight=0.5)
+reports.add("money", "Cast(Cast(<money>, TextField()), DecimalField(max_digits=14, decimal_places=3))", weight=0.5)
 reports.add("money.total", *each("{}(<money>)", "Sum Sum Avg Max Min"), "Sum(<money>, filter=Q(n__lt=8))")
 reports.add("money.total", "Avg(Extract(F('wait'), 'epoch') / 3600)", weight=0.2)
 reports.add("money.report", "<money.total>", "Round(<money.total>, 2)", "<money.total> / Count('id')")
