@@ -176,7 +176,7 @@ def test_a_quotient_that_was_read_finds_its_own_group(databases: Databases) -> N
 
 @pytest.mark.parametrize("field", ["IntegerField()", "FloatField()", "DecimalField(max_digits=9, decimal_places=2)"])
 def test_a_text_is_cast_as_on_postgresql(databases: Databases, field: str) -> None:
-    for text in ("7", "-0.0", "0.3", "1.005", " 7", "7 x", "", "1.", "1e2", "3000000000", "1.2.3", "1 2 add"):
+    for text in ("7", "-0.5", "0.3", "1.005", " 7", "7 x", "", "1.", "1e2", "3000000000", "1.2.3", "1 2 add"):
         cast = f"Cast(Case(When(n__gt=0, then=Value({text!r}))), {field})"
         databases.same(partial(eval, f"Sale.objects.values_list({cast}).first()", NAMES))
 
@@ -184,6 +184,15 @@ def test_a_text_is_cast_as_on_postgresql(databases: Databases, field: str) -> No
 def test_a_default_text_is_not_computed(databases: Databases) -> None:
     code = "Sale.objects.values(v=Coalesce(F('price') * 2, Value('1 2 add'), output_field=DecimalField()))"
     assert databases.same(partial(eval, code, NAMES)).text == "raises DataError"
+
+
+def test_a_rewritten_query_may_lock_rows(databases: Databases) -> None:
+    def locked() -> Any:
+        rows = "Sale.objects.select_for_update().filter(at__date='2024-03-31').order_by('id')"
+        with rolled_back(), timezone.override("Europe/Berlin"):
+            return list(eval(f"{rows}.values_list(TruncHour(Coalesce('paid', 'at')), F('price') / 3)", NAMES))
+
+    assert databases.same(locked).value
 
 
 SERVED = {
