@@ -62,7 +62,7 @@ def as_integer(node: Any, compiler: Any, bits: int) -> Sql | None:
     """Return a `numeric` as an integer."""
     if found := rounded(node, compiler, 0):
         slow = call("pg1_integer", decimals.exact(node, compiler), literal(bits))
-        return unless(found.limited(2 ** (bits - 1) - 1).rare, slow, fill("CAST({0} AS INTEGER)", found.count))
+        return unless(found.limited(2 ** (bits - 1) - 1).rare, slow, fill("CAST({0} AS INTEGER)", found.sql))
     return None
 
 
@@ -134,7 +134,7 @@ def _formula(node: Any, compiler: Any) -> Sql:
         if node.connector != "/" or types.number_of(node.rhs):
             return found
         if divisor := units_of(node.rhs, compiler):  # a division by zero must fail the statement itself
-            return unless(either(divisor.rare, fill("{0} = 0", divisor.count)), decimals.exact(node, compiler), found)
+            return unless(either(divisor.rare, fill("{0} = 0", divisor.sql)), decimals.exact(node, compiler), found)
     if isinstance(node, functions.Extract) and (microseconds := quick_times.epoch(node, compiler)):
         return fill("({0} || 'e-6')", microseconds)
     if _passes_on(node):
@@ -146,7 +146,7 @@ def _operand(node: Any, compiler: Any) -> Sql:
     found = units_of(node, compiler)
     if found is None or found.varying:
         return exact(node, compiler)
-    text = fill(f"CAST({{0}} AS INTEGER) || 'e-{found.places}'", found.count)
+    text = fill(f"CAST({{0}} AS INTEGER) || 'e-{found.places}'", found.sql)
     return unless(found.rare, decimals.exact(node, compiler), text)
 
 

@@ -24,7 +24,7 @@ _DIGITS: Final = 12
 _GROUP: Final[int] = 10**_DIGITS
 _NULL: Final = literal(None)
 _CLASSES: Final = (*decimals.AGGREGATES, models.Max, models.Min)
-_IN_PYTHON: Final = {each: decimals.EXACT_FORMS[each] for each in (*_CLASSES, models.Window)}
+_IN_PYTHON: Final[dict[type, Any]] = {each: decimals.EXACT_FORMS[each] for each in (*_CLASSES, models.Window)}
 
 
 class Total(NamedTuple):
@@ -44,7 +44,7 @@ class Total(NamedTuple):
 
 def _groups(units: Units) -> list[tuple[Sql, int]]:
     """Return the groups of digits of a count, each with its places."""
-    count = fill("CAST({0} AS INTEGER)", units.count)
+    count = fill("CAST({0} AS INTEGER)", units.sql)
     if units.bound <= _GROUP:
         return [(count, units.places)]
     low, high = fill(f"{{0}} %% {_GROUP}", count), fill(f"{{0}} / {_GROUP}", count)
@@ -86,7 +86,7 @@ class Rows:
     def count(self) -> Sql:
         """Return the number of values."""
         if self.units and not self.units.rare:
-            return self._computed("count", self.units.rough or self.units.count)
+            return self._computed("count", self.units.rough or self.units.sql)
         return self._computed("count", self._compiler.compile(self._source))
 
     @cached_property
@@ -100,7 +100,7 @@ class Rows:
 
     def _sum(self, units: Units, slow: Sql) -> Total:
         groups = _groups(units)
-        shown = units.varying and fill("iif({0} NOTNULL, {1}, NULL)", units.count, units.varying)
+        shown = units.varying and fill("iif({0} NOTNULL, {1}, NULL)", units.sql, units.varying)
         # With many places, the rare rows may be most rows, and cutting them costs more than Python's aggregate.
         if units.rare is None or units.bound > _GROUP**3 or units.places > 8:
             return self._with_rest(groups, shown, units.rare, slow)
@@ -131,8 +131,8 @@ class Rows:
             return None
         dividend, divisor = fraction[0].padded(fraction[1].places), fraction[1].limited(4 * 10**8)
         one, shift = 10**divisor.places, dividend.places - divisor.places
-        operands = [fill("CAST({0} AS INTEGER)", each.count) for each in (dividend, divisor)]
-        operands.append(fill(f"abs({{0}} / ({{1}} * 1e{shift}))", dividend.rough or dividend.count, divisor.count))
+        operands = [fill("CAST({0} AS INTEGER)", each.sql) for each in (dividend, divisor)]
+        operands.append(fill(f"abs({{0}} / ({{1}} * 1e{shift}))", dividend.rough or dividend.sql, divisor.sql))
         # PostgreSQL drops four places whenever the dividend's first digit in base 10,000 passes the divisor's.
         digit = f"iif(abs({{1}}) < {one}, {one}, iif(abs({{1}}) < {one * 10**4}, {one * 10**4}, {one * 10**8}))"
         border = f"(abs({{1}}) * 10000 / {digit} + 1) * {digit} * {10**shift}"
@@ -145,7 +145,7 @@ class Rows:
         halves = f"{carried} %% {{1}} * {2 * 10**10} / {{1}}"
         roundings = " ".join(f"WHEN {n} THEN round({halves} / 2e{4 * n}) * 1e{4 * n}" for n in (1, 0, 2))
         templates = {20: f"CAST(CASE {drops} {roundings} END AS INTEGER)", 10: f"{carried} / {{1}}"}
-        whole = dividend._replace(count=fill("({0} / {1})", *operands), places=shift)
+        whole = dividend._replace(sql=fill("({0} / {1})", *operands), places=shift)
         groups = [*((fill(template, *operands), places) for places, template in templates.items()), *_groups(whole)]
         rare = either(dividend.rare, divisor.rare, fill(other_places, *operands))
         if not is_short(groups[0][0]):
@@ -165,7 +165,7 @@ class Rows:
     def extreme(self, units: Units) -> tuple[Units, Sql]:
         """Return the greatest or least value in units, and in the exact form."""
         function = self.aggregate.function
-        usual = Units(self._computed(function, unless(units.rare, _NULL, units.count)), units.places, units.bound)
+        usual = Units(self._computed(function, unless(units.rare, _NULL, units.sql)), units.places, units.bound)
         if units.rare is None:
             return usual, usual.text
         value = fill("CAST({0} AS TEXT) COLLATE pg1_decimal", self._slow)
@@ -193,7 +193,7 @@ def _mean(node: Any, compiler: Any) -> tuple[Units, Units] | None:
     if rows is None or rows.units is None:
         return None
     total = rows.sum_in_units(rows.units)
-    return (total, Units(rows.count(), 0, MAX_ROWS)) if is_short(total.count) else None
+    return (total, Units(rows.count(), 0, MAX_ROWS)) if is_short(total.sql) else None
 
 
 def _from_totals(rows: Rows) -> Sql | None:

@@ -29,7 +29,7 @@ _MAX_BRANCHES: Final = 30
 
 
 class Units(NamedTuple):
-    """A decimal as ``count`` units of 10 to the power of minus ``places``.
+    """A decimal as a count, which ``sql`` computes, of units of 10 to the power of minus ``places``.
 
     - ``bound`` is the greatest absolute count that the types of the columns allow.
     - ``rare`` is true for the rows that need Python. In all other rows, the count is exact and within :data:`LIMIT`.
@@ -37,7 +37,7 @@ class Units(NamedTuple):
     - ``rough`` is the count without its roundings, which is quicker to test against a limit.
     """
 
-    count: Sql
+    sql: Sql
     places: int
     bound: float
     rare: Sql | None = None
@@ -50,11 +50,11 @@ class Units(NamedTuple):
 
     @property
     def number(self) -> Sql:
-        return fill(f"({{0}} / 1e{self.places})", self.count) if self.places else self.count
+        return fill(f"({{0}} / 1e{self.places})", self.sql) if self.places else self.sql
 
     @property
     def rough_number(self) -> Sql:
-        return fill(f"({{0}} / 1e{self.places})", self.rough or self.count)
+        return fill(f"({{0}} / 1e{self.places})", self.rough or self.sql)
 
     @property
     def text(self) -> Sql:
@@ -63,13 +63,13 @@ class Units(NamedTuple):
             # A quotient shows more places than a float has, and those are zeros.
             digits, zeros = f"min({{1}}, {self.places}), {{0}} + 0.0", f"max({{1}} - {self.places}, 0)"
             text = fill(f"printf('%%.*f%%.*s', {digits}, {zeros}, hex(zeroblob(256)))", self.number, self.varying)
-        return fill("iif({0} NOTNULL, {1}, NULL)", self.count, text)
+        return fill("iif({0} NOTNULL, {1}, NULL)", self.sql, text)
 
     def limited(self, limit: int = LIMIT) -> Units:
         """Count the rows beyond a limit as rare."""
         if self.bound <= limit:
             return self
-        beyond = fill(f"{{0}} NOT BETWEEN -{limit}.0 AND {limit}.0", self.rough or self.count)
+        beyond = fill(f"{{0}} NOT BETWEEN -{limit}.0 AND {limit}.0", self.rough or self.sql)
         return self._replace(rare=either(self.rare, beyond))
 
     def padded(self, places: int) -> Units:
@@ -82,12 +82,12 @@ class Units(NamedTuple):
     def times(self, other: Units) -> Units:
         """Return the product."""
         return Units(
-            fill("({0} * {1})", self.count, other.count),
+            fill("({0} * {1})", self.sql, other.sql),
             self.places + other.places,
             max(self.bound, 1) * max(other.bound, 1),
             either(self.rare, other.rare),
             (self.varying or other.varying) and fill("({0} + {1})", self.shown, other.shown),
-            fill("({0} * {1})", self.rough or self.count, other.rough or other.count),
+            fill("({0} * {1})", self.rough or self.sql, other.rough or other.sql),
         ).limited()
 
 
@@ -114,7 +114,7 @@ def units_of(node: Any, compiler: Any) -> Units | None:
         found = rule(node, compiler) if rule else None
     except (EmptyResultSet, FullResultSet):
         return None
-    if found is None or found.places >= STORED_DIGITS or not is_short(found.count, found.rare or found.count):
+    if found is None or found.places >= STORED_DIGITS or not is_short(found.sql, found.rare or found.sql):
         return None
     return found._replace(varying=None) if places == found.places else found
 
@@ -183,14 +183,14 @@ def _operator(node: Any, compiler: Any) -> Units | None:
     if node.connector == "*":
         return first.times(second)
     first, second = aligned(first, _as_divisor(second, node.rhs) if node.connector == "%%" else second)
-    count = fill(f"({{0}} {node.connector} {{1}})", first.count, second.count)
+    count = fill(f"({{0}} {node.connector} {{1}})", first.sql, second.sql)
     rare, shown = either(first.rare, second.rare), call("max", first.shown, second.shown)
     return Units(count, first.places, first.bound + second.bound, rare, shown).limited()
 
 
 def _absolute(node: Any, compiler: Any) -> Units | None:
     found = units_of(node.lhs, compiler)
-    return found and found._replace(count=fill("abs({0} + 0.0)", found.count), rough=None)
+    return found and found._replace(sql=fill("abs({0} + 0.0)", found.sql), rough=None)
 
 
 def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None] = units_of) -> Units | None:
@@ -201,7 +201,7 @@ def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None
     parts = aligned(*filter(None, (convert(each, compiler) for each in branches)))
     if len(parts) < len(branches):
         return None
-    counts, rare = [each.count for each in parts], either(*(each.rare for each in parts))
+    counts, rare = [each.sql for each in parts], either(*(each.rare for each in parts))
     places, bound = parts[0].places, max(each.bound for each in parts)
     if isinstance(node, models.Case):
         case = partial(_case, node, compiler)
@@ -216,8 +216,8 @@ def _choice(node: Any, compiler: Any, convert: Callable[[Any, Any], Units | None
     rare, shown = parts[-1].rare, parts[-1].shown
     for each in reversed(parts[:-1]):
         if rare and isinstance(node, functions.Coalesce):
-            rare = fill("iif({0} ISNULL, {1}, 0)", each.count, rare)
-        rare, shown = either(each.rare, rare), fill("iif({0} = {1}, {2}, {3})", each.count, count, each.shown, shown)
+            rare = fill("iif({0} ISNULL, {1}, 0)", each.sql, rare)
+        rare, shown = either(each.rare, rare), fill("iif({0} = {1}, {2}, {3})", each.sql, count, each.shown, shown)
     return Units(count, places, bound, rare, shown)
 
 
@@ -231,7 +231,7 @@ def _case(node: Any, compiler: Any, results: list[Sql]) -> Sql:
 
 
 def _as_divisor(units: Units, node: Any) -> Units:
-    return units if number_of(node) else units._replace(rare=either(units.rare, fill("{0} = 0", units.count)))
+    return units if number_of(node) else units._replace(rare=either(units.rare, fill("{0} = 0", units.sql)))
 
 
 def _terminating(node: Any, compiler: Any) -> Units | None:
@@ -246,7 +246,7 @@ def _terminating(node: Any, compiler: Any) -> Units | None:
     # PostgreSQL shows 16 places from this count on, and four fewer for each further factor of 10,000.
     border, factor = (int(divisor) + 1) * 10**dividend.places, int(inverse * 10**places)
     steps = [f"WHEN {{0}} < {border}e{power} THEN {20 - power}" for power in range(-16, 16, 4) if border > 10**-power]
-    shown = fill(f"CASE WHEN {{0}} = 0 THEN 20 {' '.join(steps)} ELSE 4 END", call("abs", dividend.count))
+    shown = fill(f"CASE WHEN {{0}} = 0 THEN 20 {' '.join(steps)} ELSE 4 END", call("abs", dividend.sql))
     shown = call("max", shown, dividend.shown, literal(type_of(node.rhs).places))
     return dividend.times(Units(literal(factor), places, factor))._replace(varying=shown)
 
@@ -279,12 +279,12 @@ def rounded(node: Any, compiler: Any, places: int, function: str = "round") -> U
         if exact.places <= places:
             return exact.padded(places)._replace(varying=None)
         dropped = exact.places - places
-        count = fill(f"{function}({{0}} / 1e{dropped})", exact.count)
+        count = fill(f"{function}({{0}} / 1e{dropped})", exact.sql)
         return Units(count, places, exact.bound / 10**dropped + 1, exact.rare)
     if fraction := fraction_of(node, compiler):
         return _rounded_fraction(unwrapped(node), fraction, places, function)
     if rule_for(RULES, node) is _choice and is_computed(node) and not isinstance(node, functions.NullIf):
-        found = _choice(node, compiler, partial(rounded, places=places, function=function))
+        found: Units | None = _choice(node, compiler, partial(rounded, places=places, function=function))
         return found and found._replace(varying=None)
     return _rounded_estimate(node, compiler, places) if function == "round" else None
 
@@ -298,7 +298,7 @@ def _rounded_fraction(node: Any, fraction: tuple[Units, Units], places: int, fun
     divisor = fraction[1].padded(dividend.places - places)
     # Django's Round casts a declared float, such as an average of integers, to 15 places first.
     divisor = divisor.limited(LIMIT // 10 ** (places + 1))
-    count = fill(f"{function}({{0}} / ({{1}} + 0.0))", dividend.count, divisor.count)
+    count = fill(f"{function}({{0}} / ({{1}} + 0.0))", dividend.sql, divisor.sql)
     by_constant = getattr(node, "connector", None) == "/" and number_of(node.rhs)
     bound = dividend.bound / divisor.bound + 1 if by_constant else dividend.bound
     return Units(count, places, bound, either(dividend.rare, divisor.rare))
@@ -356,7 +356,7 @@ def nearest(node: Any, compiler: Any) -> tuple[Sql, Sql | None] | None:
         return exact.number, exact.rare
     if fraction := fraction_of(node, compiler):
         dividend, divisor = aligned(*fraction)
-        return fill("({0} / ({1} + 0.0))", dividend.count, divisor.count), either(dividend.rare, divisor.rare)
+        return fill("({0} / ({1} + 0.0))", dividend.sql, divisor.sql), either(dividend.rare, divisor.rare)
     return None
 
 
