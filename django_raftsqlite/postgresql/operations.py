@@ -84,6 +84,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
         return with_conflict_target(sql, fields, columns, self.quote_name)
 
+    def last_executed_query(self, cursor, sql, params):
+        if params is not None and not params:
+            return sql.replace("%%", "%")  # Django would log a statement that cannot be run again
+        return super().last_executed_query(cursor, sql, params)
+
     def lookup_cast(self, lookup_type, internal_type=None):  # noqa: ARG002 - Django's signature
         return "pg1_upper(%s)" if lookup_type in {"iexact", "icontains", "istartswith", "iendswith"} else "%s"
 

@@ -16,6 +16,7 @@ from django.db import connection
 from django.db.models import Sum, Window
 from django.db.models.functions import ExtractWeekDay, TruncDate, TruncMonth, TruncTime
 from django.test import override_settings
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from .databases import Databases, as_default, rolled_back
@@ -193,6 +194,12 @@ def test_a_rewritten_query_may_lock_rows(databases: Databases) -> None:
             return list(eval(f"{rows}.values_list(TruncHour(Coalesce('paid', 'at')), F('price') / 3)", NAMES))
 
     assert databases.same(locked).value
+
+
+def test_the_logged_sql_of_a_report_can_be_run(databases: Databases) -> None:
+    with as_default(databases.here), CaptureQueriesContext(connection) as queries, connection.cursor() as cursor:
+        days = list(Sale.objects.values_list(ExtractWeekDay("at")))
+        assert cursor.execute(queries[0]["sql"]).fetchall() == days
 
 
 SERVED = {
