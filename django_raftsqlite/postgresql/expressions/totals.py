@@ -65,6 +65,8 @@ class Rows:
     def of(node: Any, compiler: Any, *classes: Any) -> Rows | None:
         """Return the rows of a node that is such an aggregate, or such a window. Otherwise, return None."""
         aggregate = getattr(node, "source_expression", node)
+        if aggregate is not node and not may_repeat(node):
+            return None  # each part of a sum must see the same frame
         if isinstance(aggregate, classes) and not (aggregate.distinct or is_customized(aggregate)):
             with suppress(EmptyResultSet):
                 return _rows(node, compiler)
