@@ -43,7 +43,7 @@ def assigned(field: Any, value: Any, connection: Any) -> Any:
     if value is None:
         return None
     if isinstance(value, DatabaseDefault):  # SQLite's INSERT repeats the default, which may have another type
-        value = value.expression
+        value = value.expression  # type: ignore[attr-defined]
     if search_type := search.search_type(field):
         return search.stored(value, search_type, connection)
     if hasattr(value, "as_sql"):

@@ -247,7 +247,9 @@ def _days_and_parts(moments: list[datetime]) -> list[Any]:
 
 @pytest.mark.parametrize("zone", JUMPS)
 @pytest.mark.parametrize("stored", ["UTC", "America/New_York"])
-def test_local_days_are_right_where_clocks_jump(databases: Databases, monkeypatch, zone: str, stored: str) -> None:
+def test_local_days_are_right_where_clocks_jump(
+    databases: Databases, monkeypatch: Any, zone: str, stored: str
+) -> None:
     monkeypatch.setattr(databases.here, "timezone_name", stored)
     monkeypatch.setattr(databases.here, "timezone", ZoneInfo(stored))
     # A stored text cannot tell the two passes of a repeated hour apart.

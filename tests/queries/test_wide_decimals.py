@@ -61,7 +61,9 @@ def test_a_float_is_rounded_and_found_as_on_postgresql(databases: Databases) -> 
 
 
 @pytest.mark.parametrize("third", [1 / 3, THIRD, F("wide") / 3])
-def test_a_third_is_refused_unless_the_option_rounds_it(databases: Databases, measures, monkeypatch, third) -> None:
+def test_a_third_is_refused_unless_the_option_rounds_it(
+    databases: Databases, measures: Any, monkeypatch: Any, third: Any
+) -> None:
     measures.create(wide=1)
     with pytest.raises(DataError, match="15 significant digits"), transaction.atomic():
         measures.update(wide=third)

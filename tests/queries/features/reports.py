@@ -25,7 +25,7 @@ JUMPS = {
 }
 
 
-def moments_near_jumps(zone):
+def moments_near_jumps(zone: str) -> list[datetime]:
     return [
         datetime.fromisoformat(jump).replace(tzinfo=UTC) + timedelta(minutes=minutes, microseconds=fraction)
         for jump in JUMPS[zone]
