@@ -107,6 +107,9 @@ class GuestBackend:
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         return self._call(lambda: self._host.end_transaction(name, by, timeout=timeout))
 
+    def kept_waiting(self, transaction: str, request: bytes) -> float:
+        return self._call(lambda: self._host.kept_waiting(transaction, request))
+
     def status(self) -> dict[str, Any]:
         return self._call(self._host.status)
 
@@ -156,8 +159,8 @@ class GuestSession:
         if not self._serving and process is not None and process.alive and self._machine.host is self._host:
             self._machine.world.spawn(process, self._session.rollback, "drop")
 
-    def execute(self, statement: Any) -> Any:
-        result = self._call(lambda: self._session.execute(statement))
+    def execute(self, statement: Any, *, movable: bool = False) -> Any:
+        result = self._call(lambda: self._session.execute(statement, movable=movable))
         self._in_transaction = self._session.in_transaction
         return result
 

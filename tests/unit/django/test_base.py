@@ -315,7 +315,7 @@ def test_a_conflict_met_while_an_inner_block_is_undone_is_told_as_one(
             met.append(sql)
         return execute(sql, *arguments)
 
-    def refuse(_statement):
+    def refuse(_statement, **_options):
         raise driver.TransactionConflict("another transaction was first")
 
     with pytest.raises(TransactionConflict), transaction.atomic():
