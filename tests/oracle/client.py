@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import threading
 import traceback
@@ -70,6 +71,7 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
     )
     django.setup()
+    logging.getLogger("django_raftsqlite.statements").disabled = True  # the schedules keep writers waiting on purpose
     threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
     for thread in threads:
         thread.start()

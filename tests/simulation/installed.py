@@ -210,7 +210,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(batches, "open_node", lambda _config: simulation.share_of(world.process))
         logger = logging.getLogger("django_raftsqlite")
         put(logger, "disabled", True)
-        for child in ("raft", "node", "dbapi", "sqlite"):
+        for child in ("raft", "node", "dbapi", "sqlite", "statements"):
             put(logging.getLogger(f"django_raftsqlite.{child}"), "disabled", True)
         collecting = gc.isenabled()
         gc.disable()
