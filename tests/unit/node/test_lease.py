@@ -386,3 +386,16 @@ def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() 
     leader.defer_lease = lambda _claim, _index: over.set()
     with pytest.raises(Behind):
         take_turn(leader.turns, turn("first"), applied, lambda: 0.0 if over.is_set() else FOREVER)
+
+
+@pytest.mark.parametrize(("run", "oldest"), [(0.05, 10.0), (0.0, 40.0), (float("inf"), float("inf"))])
+def test_writers_that_are_announced_with_the_grant_may_be_as_old_as_the_claim(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, run: float, oldest: float
+) -> None:
+    monkeypatch.setattr("django_raftsqlite.node.cluster.lease.monotonic", lambda: now)
+    now = 10.0
+    leader.turns.take(first := turn("first"))
+    now = 40.0
+    leader.grant()
+    leader.turns.wanted_by_others(leader.asked[-1], run)
+    assert first.oldest_waiter == oldest
