@@ -111,7 +111,8 @@ class Locking:
             if convert_error(error).code in _COLLISIONS and self._connection.in_transaction:
                 self._wait_for_colliding(statement)
             raise
-        locks = touched.locks(deletes=traits(statement.sql).verb == "DELETE")
+        repeated = statement.expect is not None  # The author then has the footprint, and only compares its digest.
+        locks = touched.locks(deletes=traits(statement.sql).verb == "DELETE") if self._holders or not repeated else []
         if self._holders:
             new = {row.lock for row in touched.rows if row.operation == "INSERT"}
             self._acquire(locks, new)
@@ -122,7 +123,9 @@ class Locking:
                 self._referring += [lock for lock in locks if lock not in numbered]
             if _may_skip_rows(statement.sql, self._keys_of(target)):
                 self._wait_for_colliding(statement, set(locks))
-        if takes_locks:
+        if takes_locks and repeated:
+            result.footprint = Footprint((), touched.digest(), None)
+        elif takes_locks:
             result.footprint = Footprint(locks, touched.digest(), touched.pinned(target, result.rowcount))
         return result
 
