@@ -142,6 +142,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
 ) -> None:
     """To interrupt it again and again would never make the WAL smaller."""
     rig.write(4, tend=False)
+    rig.lane._scratch._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
     turn, left = Turn("somebody", "UPDATE t SET a = ?"), lambda: 1.0
     rewrite = [statement("UPDATE t SET a = randomblob(131072)")]
     rig.lane.enter(turn, {}, left)

@@ -51,7 +51,7 @@ def test_a_rollback_frees_the_disk_space_of_a_large_transaction(
         wal.write_back()
     before = wal.size
     scratch.begin({})
-    scratch.execute(statement("INSERT INTO t(b) VALUES (zeroblob(5000000))"))
+    scratch.execute(statement("INSERT INTO t(b) VALUES (zeroblob(20000000))"))
     assert wal.size > before + 2_000_000
     scratch.rollback()
     assert wal.size <= before
