@@ -156,7 +156,8 @@ def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(si
     site.version = "==0.3.0"
     current = 'DATABASES["default"]["OPTIONS"] = {"reads": "current"}'
     site.follow_the_tutorial(without=current)
-    for release, setting in (("django-raftsqlite==0.4.0", ""), ("--upgrade django-raftsqlite", current)):
+    steps = {"django-raftsqlite==0.4.0": "", "django-raftsqlite==0.5.0": current, "--upgrade django-raftsqlite": ""}
+    for release, setting in steps.items():
         with requests_succeed(site, f"the folder of 0.3.0, with {release}"):
             site.type(f"echo '{setting}' >>shop/settings.py")
             site.type(f"venv/bin/pip install {release}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")

@@ -24,7 +24,7 @@ FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
 THIRD = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
 PREVIOUS = ROOT / "tests/fixtures/format7/django_raftsqlite-0.5.0-py3-none-any.whl"
 NEW_SETTINGS = {"reads": "current", "compatibility": "postgresql"}
-"""The options that each machine gets together with its upgrade, while the others cannot know them yet."""
+"""The options that a site from PostgreSQL has from the start. The other site gets them with each upgrade."""
 REGISTRAR = "shop.sql.register"
 
 NewMachines = Callable[[Path, list[str | None]], list[Machine]]
@@ -99,14 +99,16 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize("registrar", [None, REGISTRAR])
+@pytest.mark.parametrize(("registrar", "from_postgresql"), [(None, True), (REGISTRAR, False)])
 def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
-    registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
+    registrar: str | None, from_postgresql: bool, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
     machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
+        if from_postgresql:
+            machine.configure({**NEW_SETTINGS, "catalog": True})
         machine.start()
-    low.run("migrate")
+    low.run("migrate", "--run-syncdb")
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
         # In this order an upgraded node dials an old one, and is dialled by one, whichever node leads.
@@ -131,7 +133,15 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
             see_writes(acknowledged, machines)
         eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
         see_writes(acknowledged, machines)
+        if from_postgresql:
+            plans = low.ask("GET", "/plans")
+            assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
+            assert "by_tag" in low.run("raft", "status")  # the previous release left it empty
+            low.run("raft", "compatibility")
+            assert "by_tag" not in low.run("raft", "status")
+            see_writes(acknowledged, machines)
 
+    assert not any("a wrong answer" in machine.log() for machine in machines)
     low.run("raft", "verify")
     eventually(
         lambda: low.ask("GET", "/orders") == middle.ask("GET", "/orders") == high.ask("GET", "/orders"), "same"

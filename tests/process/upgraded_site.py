@@ -18,7 +18,17 @@ from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
 DEADLINE = 120.0
-DEPENDENCIES = ("Django", "asgiref", "sqlparse", "apsw", "msgpack", "pysyncobj")
+DEPENDENCIES = (
+    "Django",
+    "asgiref",
+    "sqlparse",
+    "apsw",
+    "msgpack",
+    "pysyncobj",
+    "psycopg",
+    "psycopg-binary",
+    "typing_extensions",
+)
 
 PROJECT = {
     "manage.py": """
@@ -38,6 +48,9 @@ INSTALLED_APPS = ["django_raftsqlite", "shop"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 OPTIONS = json.loads((HERE / "options.json").read_text())
 DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": HERE / "db.sqlite3", "OPTIONS": OPTIONS}}
+if OPTIONS.pop("catalog", False):
+    INSTALLED_APPS += ["django.contrib.postgres", "catalog"]
+    ROOT_URLCONF = "catalog.urls"
 """,
     "shop/__init__.py": "",
     "shop/sql.py": """
@@ -80,7 +93,7 @@ def order(request, machine, number):
     label = Func(Reverse(Value(name)), function="shout" if "functions" in settings.OPTIONS else "upper")
     with transaction.atomic() if number % 2 else nullcontext():
         made = Order.objects.create(name=name, label=label)
-    # With "compatibility": "postgresql", this calls a function that the previous release lacks.
+    # With "compatibility": "postgresql", this calls one of our SQL functions.
     Order.objects.filter(id=made.id).update(name=Lower("name"))
     return JsonResponse(name, safe=False)
 
@@ -91,6 +104,66 @@ def status(request):
     return JsonResponse(node_status())
 
 urlpatterns = [path("order/<int:machine>/<int:number>", order), path("orders", orders), path("status", status)]
+""",
+    "catalog/__init__.py": "",
+    "catalog/models.py": """
+from django.contrib.postgres.fields import ArrayField
+from django.contrib.postgres.indexes import GinIndex
+from django.contrib.postgres.search import SearchVector
+from django.db import models
+from django.db.models.functions import TruncDate, Upper
+
+class Item(models.Model):
+    name = models.TextField()
+    tags = ArrayField(models.TextField())
+    price = models.DecimalField(max_digits=8, decimal_places=2)
+    added = models.DateTimeField(auto_now_add=True)
+
+    class Meta:
+        indexes = [
+            models.Index(Upper("name"), name="by_name"),
+            models.Index(TruncDate("added"), name="by_day"),
+            models.Index(models.F("price") / 3, name="by_third"),
+            GinIndex(fields=["tags"], name="by_tag"),
+            GinIndex(SearchVector("name", config="simple"), name="by_word"),
+        ]
+""",
+    "catalog/urls.py": """
+from datetime import date
+from decimal import Decimal
+from django.contrib.postgres.search import SearchQuery, SearchVector
+from django.db import transaction
+from django.db.models import F
+from django.http import JsonResponse
+from django.urls import path
+from shop import urls
+from .models import Item
+
+def searches(name):
+    words = SearchQuery(name, config="simple", search_type="phrase")
+    return {
+        "by_name": Item.objects.filter(name__iexact=name.upper()),
+        "by_tag": Item.objects.filter(tags__contains=[name]),
+        "by_word": Item.objects.alias(words=SearchVector("name", config="simple")).filter(words=words),
+    }
+
+def order(request, machine, number):
+    name = f"item m{machine} n{number}"
+    with transaction.atomic():
+        Item.objects.create(name=name, tags=[name, "new"], price="2.67")
+        searches(name)["by_tag"].filter(name__regex="^item").update(price=F("price") * Decimal("1.5"))
+    for rows in searches(name).values():
+        assert [each.price for each in rows] == [Decimal("4.01")], "a wrong answer"
+    return urls.order(request, machine, number)
+
+def plans(request):
+    queries = searches("item m0 n1") | {
+        "by_day": Item.objects.filter(added__date=date(2020, 1, 1)),
+        "by_third": Item.objects.alias(third=F("price") / 3).filter(third=1),
+    }
+    return JsonResponse({name: rows.explain() for name, rows in queries.items()})
+
+urlpatterns = [path("order/<int:machine>/<int:number>", order), path("plans", plans), *urls.urlpatterns]
 """,
 }
 
