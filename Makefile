@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-search search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party orm-packages django-redis http-clients storages clean
+.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-grown bench-chores search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party orm-packages django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -192,8 +192,13 @@ storages: $(INSTALLED)  ## Backups and the archive on S3, Google Cloud Storage a
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
 
-bench-search: $(INSTALLED)  ## Full-text search and trigrams, beside PostgreSQL with and without indexes: ROWS=200000.
-	$(BIN)/python -m benchmarks.search --rows $(or $(ROWS),200000)
+GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP))
+
+bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder BESIDE=1 TIMES=10.
+	$(BIN)/python -m benchmarks.grown.pages $(GROWN) $(if $(BESIDE),--beside) $(if $(TIMES),--times $(TIMES))
+
+bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes: CUSTOMERS=50000 ONLY=prices KEEP=folder. WHEEL=file adds a release.
+	$(BIN)/python -m benchmarks.grown.chores $(GROWN) $(if $(WHEEL),--wheel $(WHEEL))
 
 search-answers: $(INSTALLED)  ## The functions of search and trigrams on random input, compared with PostgreSQL: SEEDS=10000. TEXTS=django/docs adds paragraphs.
 	$(BIN)/python -m tests.support.search_comparison $(or $(SEEDS),10000) $(TEXTS)

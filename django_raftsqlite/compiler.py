@@ -1,21 +1,77 @@
-"""Django's SQL compilers. The one for SELECT also recognizes transactions that atomic() did not begin."""
+"""Django's SQL compilers, which keep long conditions within SQLite's limits."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
+from django.core.exceptions import EmptyResultSet
+from django.db.models import Aggregate
+from django.db.models.fields.tuple_lookups import TupleIn
+from django.db.models.lookups import Exact, In
 from django.db.models.sql import compiler
+from django.db.models.sql.where import WhereNode
 from django.db.transaction import TransactionManagementError
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
-SQLAggregateCompiler = compiler.SQLAggregateCompiler
-SQLDeleteCompiler = compiler.SQLDeleteCompiler
+_LONGEST_CHAIN: Final = 64
+"""The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
+
+
+class WithinLimits(compiler.SQLCompiler):
+    """The part that all compilers share."""
+
+    def compile(self, node: Any) -> Any:
+        if isinstance(node, TupleIn) and node.rhs_is_direct_value() and len(node.rhs) > _LONGEST_CHAIN:
+            return self._among_rows(list(node.lhs), node.rhs)
+        # Only the conditions of indexes and constraints have no aliases, and their stored SQL must not change.
+        return super().compile(regrouped(node) if getattr(self.query, "alias_cols", True) else node)
+
+    def _among_rows(self, columns: list[Any], rows: Any) -> Any:
+        """Return the SQL that finds prefetched or composite keys, for each of which Django 5.2 would write an OR."""
+        rows = [row for row in rows if None not in row]
+        if not rows:
+            raise EmptyResultSet
+        if len(columns) == 1:
+            return self.compile(In(columns[0], [value for (value,) in rows]))
+        lists = [[self.compile(column) for column in columns]]
+        for row in rows:
+            lookups: list[Any] = list(map(Exact, columns, row))
+            lists.append([each.process_rhs(self, self.connection) for each in lookups])
+        names, *values = (f"({', '.join(sql for sql, _ in parts)})" for parts in lists)
+        # Without the SELECT, SQLite uses no index.
+        sql = f"{names} IN (SELECT * FROM (VALUES {', '.join(values)}))"
+        return sql, tuple(each for parts in lists for _, params in parts for each in params)
+
+
+def regrouped(node: Any) -> Any:
+    """Return a node, or an equivalent one in which a long chain of conditions is divided by parentheses."""
+    if isinstance(node, Aggregate) and (condition := regrouped(node.filter)) is not node.filter:
+        node = node.copy()
+        node.filter = condition  # Django 5.2 does not pass it to compile()
+    while isinstance(node, WhereNode) and len(node.children) > _LONGEST_CHAIN:
+        starts = range(0, len(node.children), _LONGEST_CHAIN)
+        groups: Any = [WhereNode(node.children[start : start + _LONGEST_CHAIN], node.connector) for start in starts]
+        node = WhereNode(groups, node.connector, node.negated)
+    return node
+
+
+class SQLAggregateCompiler(WithinLimits, compiler.SQLAggregateCompiler):
+    """The compiler of an aggregate over a subquery."""
+
+
+class SQLDeleteCompiler(WithinLimits, compiler.SQLDeleteCompiler):
+    """The compiler of DELETE."""
+
+
+class SQLUpdateCompiler(WithinLimits, compiler.SQLUpdateCompiler):
+    """The compiler of UPDATE."""
+
+
 SQLInsertCompiler = compiler.SQLInsertCompiler
-SQLUpdateCompiler = compiler.SQLUpdateCompiler
 
 
-class SQLCompiler(compiler.SQLCompiler):
+class SQLCompiler(WithinLimits):
     """Refuses select_for_update() outside of a transaction when it is run, not when only its SQL is asked for.
 
     A transaction that a library began by ``cursor.execute("BEGIN")`` counts, as on Django's own SQLite backend.

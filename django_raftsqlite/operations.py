@@ -20,6 +20,9 @@ from .sqlite.sql.selects import locking_options
 
 __all__ = ["DatabaseOperations"]
 
+_UPDATE_BATCH = 500
+"""The most objects in one statement of bulk_update(). Django 6 would take about 10,000."""
+
 _WITH_CHILDREN = """
 WITH RECURSIVE
     keys AS MATERIALIZED (
@@ -48,6 +51,12 @@ class DatabaseOperations(SQLiteDatabaseOperations):
         """Return the comments that tell the driver what a SELECT locks, since SQLite has no such clause."""
         marker = FOR_UPDATE_NOWAIT if nowait else FOR_UPDATE_SKIP_LOCKED if skip_locked else FOR_UPDATE
         return marker + locking_options(of, no_key=no_key)
+
+    def bulk_batch_size(self, fields: Any, objs: Any) -> int:
+        size = super().bulk_batch_size(fields, objs)
+        # Only bulk_update() names the primary key twice. The time of its CASE grows with the square of the batch.
+        is_update = len(fields) > 2 and fields[0] is fields[1]
+        return min(size, _UPDATE_BATCH) if is_update else size
 
     def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
         # Django asks SQLite's QUOTE(), with DEBUG on after every statement: here that would be one more read of the

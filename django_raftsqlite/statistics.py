@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import Any, NamedTuple
 
+import apsw
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .common.protocols import STATISTICS_SINCE
 from .gateway import gateway
-from .sqlite.service_tables import INVERTED
+from .sqlite import service_tables
 from .sqlite.tables import PREFIX, read_protocol
 from .sqlite.text import quoted
 
@@ -19,6 +21,9 @@ logger = logging.getLogger("django_raftsqlite.statistics")
 
 FEWEST_ROWS = 1000
 """Any plan is fast enough for a smaller table. Statistics of such a table make SQLite scan it after it has grown."""
+
+REPORTED_ROWS = 10_000
+"""The statistics of a smaller table can wait for the night, so ``raft status`` does not name it."""
 
 DRAINED = 10
 """A table that has shrunk by more than this factor, as a queue does at night, is not in its usual state."""
@@ -39,7 +44,7 @@ def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
         node = gateway(alias)
         with node.reading() as reader:
             protocol = read_protocol(reader)
-            found = _tables(reader)
+            found = [_table(reader, name, _count(reader, name)) for name in _names(reader)]
     misleading = [table.name for table in found if table.is_misleading]
     tables = [table.name for table in found if (table.is_usual if misleading else table.is_outdated)]
     if (tables or misleading) and protocol < SAFE_SINCE:
@@ -52,6 +57,18 @@ def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
         for name in tables:
             cursor.execute(f"ANALYZE main.{quoted(name)}")
     return tables
+
+
+def outdated_tables(reader: Any) -> list[str]:
+    """Return the project's large tables that need new statistics. Only the suspected ones are counted."""
+
+    def is_outdated(name: str, rows: int) -> bool:
+        table = _table(reader, name, rows)
+        return table.is_outdated and max(rows, table.analyzed) >= REPORTED_ROWS
+
+    names = [name for name in _names(reader) if not name.startswith(service_tables.PREFIX)]
+    suspects = [name for name in names if is_outdated(name, _estimate(reader, name))]
+    return [name for name in suspects if is_outdated(name, _count(reader, name))]
 
 
 def _remove_statistics(alias: str) -> None:
@@ -87,16 +104,26 @@ class _Table(NamedTuple):
         return 0 < self.analyzed < FEWEST_ROWS and not self.is_usual
 
 
-def _tables(reader: Any) -> list[_Table]:
+def _names(reader: Any) -> list[str]:
     found = reader.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY 1")
-    names = [name for (name,) in found.fetchall() if not name.startswith((PREFIX, INVERTED, "sqlite_"))]
-    analyzed = reader.execute("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'").fetchall()
-    tables = []
-    for name in names:
-        # Each row begins with the number of entries in an index: https://sqlite.org/fileformat2.html#stat1tab
-        query = "SELECT idx, CAST(stat AS INTEGER) FROM sqlite_stat1 WHERE tbl = ?"
-        known = dict(reader.execute(query, (name,)).fetchall()) if analyzed else {}
-        ((rows,),) = reader.execute(f"SELECT count(*) FROM {quoted(name)}").fetchall()
-        ((indexes,),) = reader.execute("SELECT count(*) FROM pragma_index_list(?)", (name,)).fetchall()
-        tables.append(_Table(name, rows, max(known.values(), default=0), len(known.keys() - {None}) < indexes))
-    return tables
+    return [name for (name,) in found.fetchall() if not name.startswith((PREFIX, service_tables.INVERTED, "sqlite_"))]
+
+
+def _count(reader: Any, name: str) -> int:
+    return int(reader.execute(f"SELECT count(*) FROM {quoted(name)}").get)
+
+
+def _estimate(reader: Any, name: str) -> int:
+    """Return the most rows that a table can have, from its first and last rowid."""
+    last, first = (f"(SELECT {end}(_rowid_) FROM {quoted(name)})" for end in ("max", "min"))
+    with suppress(apsw.SQLError):  # WITHOUT ROWID
+        return int(reader.execute(f"SELECT {last} - {first} + 1").get or 0)
+    return _count(reader, name)
+
+
+def _table(reader: Any, name: str, rows: int) -> _Table:
+    # Each row begins with the number of entries in an index: https://sqlite.org/fileformat2.html#stat1tab
+    query = "SELECT idx, CAST(stat AS INTEGER) FROM sqlite_stat1 WHERE tbl = ?"
+    known = dict(reader.execute(query, (name,)).fetchall()) if reader.table_exists("main", "sqlite_stat1") else {}
+    ((indexes,),) = reader.execute("SELECT count(*) FROM pragma_index_list(?)", (name,)).fetchall()
+    return _Table(name, rows, max(known.values(), default=0), len(known.keys() - {None}) < indexes)

@@ -29,6 +29,12 @@ def _malloc_trim() -> Callable[[int], int] | None:
     return function
 
 
+def trim_heap() -> None:
+    """Trim the heap now, if the C library can."""
+    if (trim := _malloc_trim()) is not None:
+        trim(0)
+
+
 class HeapTrimmer:
     """Trims the heap now and then, while work is being done. Owned by one thread."""
 
@@ -38,7 +44,7 @@ class HeapTrimmer:
 
     def after(self, done: int) -> None:
         """Trim the heap if that is due, and the count of work ``done`` has changed since the last time."""
-        if done != self._done and monotonic() >= self._due and (trim := _malloc_trim()) is not None:
+        if done != self._done and monotonic() >= self._due:
             began = monotonic()
-            trim(0)
+            trim_heap()
             self._done, self._due = done, began + max(PAUSE_SECONDS, (monotonic() - began) / TIME_SHARE)

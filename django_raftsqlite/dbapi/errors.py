@@ -55,6 +55,16 @@ _BY_KIND: dict[str, type[Error]] = {
     "unsupported": NotSupportedError,
 }
 
+_LIMITS = {
+    "too many terms in compound SELECT": "SQLite combines at most 500 queries. Join their filters with | instead",
+    "too many columns": "SQLite allows 2,000 columns. Select fewer, with only() or values()",
+    "at most 64 tables in a join": "use prefetch_related() for select_related(), or Exists() for chained filters",
+    "too many arguments on function": "SQLite allows 1,000 arguments. Nest several calls",
+    "Expression tree is too large": "nest fewer subqueries and operators, or join the conditions as Q objects",
+    "LIKE or GLOB pattern too complex": "SQLite allows 50,000 bytes. Set max_length on the search form",
+}
+"""The advice for each limit of SQLite that the ORM can exceed, by the start of SQLite's message."""
+
 
 def code_name(code: int) -> str:
     """Return SQLite's name for an extended or primary result code."""
@@ -81,7 +91,8 @@ def from_statement(error: StatementError) -> Exception:
         if primary == apsw.SQLITE_NOMEM:
             return MemoryError(error.message)
         kind = _BY_OWN_CODE.get(error.code) or _BY_PRIMARY_CODE.get(primary, DatabaseError)
-        return coded(kind(error.message), error.code)
+        advice = [text for start, text in _LIMITS.items() if error.message.startswith(start)]
+        return coded(kind(": ".join([error.message, *advice])), error.code)
     if error.kind == "overflow":
         return OverflowError(error.message)
     return _BY_KIND.get(error.kind, DatabaseError)(error.message)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from typing import Any, Final
@@ -22,9 +23,8 @@ _TOKEN = re.compile(
 def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQLiteValue]]:
     """Return the SQL and the remaining parameters after inlining enough parameters to meet SQLite's limit.
 
-    Parameters are inlined from the left, and only if a literal has the very same value: integers, NULL, and text
-    without NUL characters. If too many parameters remain, or the placeholders are numbered, SQLite raises its usual
-    error.
+    Parameters are inlined from the left, and keep their very values. Integers, NULL and ordinary text are preferred.
+    If the placeholders are numbered, SQLite raises its usual error.
     """
     adapted = adapt_all(parameters)
     assert isinstance(adapted, tuple)
@@ -32,6 +32,7 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
     surplus = len(adapted) - MAX_PARAMETERS
     remaining: list[SQLiteValue] = []
     after_by = False
+    write = _literal if sum(_literal(each) is not None for each in adapted) >= surplus else _expression
 
     def replace(match: re.Match[str]) -> str:
         nonlocal surplus, after_by
@@ -40,7 +41,7 @@ def with_literals(sql: str, parameters: Sequence[Any]) -> tuple[str, Sequence[SQ
             after_by = after_by or text.upper() == "BY"
             return text
         value = next(values)
-        literal = _literal(value) if surplus > 0 else None
+        literal = write(value) if surplus > 0 else None
         if literal is None:
             remaining.append(value)
             return text
@@ -67,3 +68,19 @@ def _literal(value: SQLiteValue) -> str | None:
     if isinstance(value, str) and "\0" not in value:
         return "'" + value.replace("'", "''") + "'"
     return None
+
+
+def _expression(value: SQLiteValue) -> str | None:
+    """Return the SQL of a value, even if that is long or slow to prepare."""
+    if isinstance(value, bytes):
+        return f"X'{value.hex()}'"
+    if not isinstance(value, float) or not math.isfinite(value):
+        return _literal(value)
+    if value == 0:
+        return repr(value)
+    # Versions of SQLite may round decimal digits differently, but scaling an integer by powers of two is exact.
+    fraction, exponent = math.frexp(value)
+    operator = "*" if exponent > 53 else "/"
+    steps, rest = divmod(abs(exponent - 53), 62)
+    factors = [f"{int(fraction * 2**53)}*1.0", str(2**rest), *[str(2**62)] * steps]
+    return f"({operator.join(factors)})"

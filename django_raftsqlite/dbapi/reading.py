@@ -18,6 +18,7 @@ from ..sqlite import forking
 from ..sqlite.determinism import clock
 from ..sqlite.determinism.connections import Connection, Snapshot
 from ..sqlite.entry import Row
+from ..sqlite.file.page_cache import PageCache
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.execution import describe
 from ..sqlite.sql.direct_writes import Schema
@@ -52,10 +53,11 @@ class Reader:
     altered (functions, limits, temporary or attached tables), so that the pool never lends it again.
     """
 
-    __slots__ = ("connection", "open", "reusable", "spare")
+    __slots__ = ("cache", "connection", "open", "reusable", "spare")
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
+        self.cache = PageCache(connection)
         self.open = 0
         self.reusable = True
         self.spare: apsw.Cursor | None = None
@@ -88,6 +90,7 @@ class Reader:
 
         The caller has already updated ``open``.
         """
+        self.cache.end()
         if not self.open:
             self.connection.snapshot = None
 
@@ -284,6 +287,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
     begun = False
     columns: Columns = ()
     reader.reads(sql)
+    reader.cache.begin(sql)
     if read is not None:
         clock.enter(read.statement.clock, read.statement.seed)
     try:

@@ -40,7 +40,7 @@ _Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 
 
-class Translating(Narrowing):
+class Translating(Narrowing, plain_compiler.WithinLimits):
     """The part that all compilers share."""
 
     query: Any

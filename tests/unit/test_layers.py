@@ -201,7 +201,7 @@ ORDER = {
     ],
     "management": [
         "processes",
-        "arguments context guard members overview text",
+        "arguments context guard members overview planner text",
         *("backup", "serve", "local", "init", "deploy_steps", "verbs", "commands"),
     ],
 }

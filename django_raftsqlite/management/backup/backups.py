@@ -39,7 +39,7 @@ def add_storage(parser: ArgumentParser) -> None:
 
 def add_replacing(parser: ArgumentParser) -> None:
     """Add the arguments that :func:`replace_contents` reads."""
-    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    parser.add_argument("--yes", "--noinput", "--no-input", action="store_true", help="do not ask for confirmation")
     add_timeout(parser, TIMEOUT_SECONDS, "how long any one step may take")
 
 

@@ -11,6 +11,7 @@ from ...consistency import reads
 from ..arguments import Verbs, add_database
 from ..backup.backups import progress_for
 from ..context import Context
+from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
@@ -39,4 +40,5 @@ def run(context: Context) -> None:
         advice = f"Correct this, and run again: manage.py raft compatibility --database {context.alias}"
         raise CommandError("\n".join(["the switch is not complete:", *faults, advice]))
     finish_builds(connection, progress_for(context))
+    update_statistics(context)
     context.inform(f'done: {context.alias} agrees with "compatibility": "{connection.compatibility}".')

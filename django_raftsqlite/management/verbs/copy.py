@@ -28,6 +28,7 @@ from ...status import aliases
 from ..arguments import Verbs, add_settings
 from ..backup.backups import Replacement, add_replacing, backup_errors, confirm, progress_for, replace_contents
 from ..context import Context
+from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
@@ -72,6 +73,8 @@ def run(context: Context) -> None:
 
         with _own_connection(target.alias) as connection:
             finish_builds(connection, progress_for(target))
+    if target.alias in aliases():
+        update_statistics(target)
     context.inform(f"done: {copy.rows:,} rows of {len(copy.written)} tables were copied and compared.")
 
 
@@ -159,6 +162,8 @@ def _copy_to_cluster(source: Context, target: Context) -> Copy:
             writer.pragma("journal_mode", "delete")
             writer.pragma("foreign_keys", False)
             with writer:
+                # The old rows' statistics could pass for those of the new ones.
+                writer.execute("DROP TABLE IF EXISTS sqlite_stat1; DROP TABLE IF EXISTS sqlite_stat4")
                 filled = _copy(source, Sqlite(target.alias, writer, connections[target.alias].timezone, check_space))
         return filled
 

@@ -12,6 +12,7 @@ from ..arguments import Verbs, add_database
 from ..backup.backups import Replacement, add_replacing, backup_errors, progress_for, replace_contents
 from ..backup.scope import with_data
 from ..context import Context
+from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
@@ -38,6 +39,8 @@ def run(context: Context) -> None:
             ready = stack.enter_context(from_file(cluster.config, path, progress_for(cluster)))
             replacements.append(Replacement(cluster, ready, str(path)))
         replace_contents(replacements)
+    for each in replacements:
+        update_statistics(each.cluster)
 
 
 def _files_in(context: Context, folder: Path) -> dict[str, Path]:

@@ -18,6 +18,7 @@ from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, o
 from ...verdict import judge
 from ..arguments import Verbs, add_database, add_format
 from ..context import Context
+from ..planner import missing_statistics
 from ..serve.unattended import unattended
 from ..text import render, render_overview, render_verdict
 
@@ -88,7 +89,10 @@ def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Seq
     """Return the verdict, a line for each healthy cluster, and the details of the others among ``machine``."""
     asked = context.options.get("details") or context.options.get("database") is not None
     running = {alias: each for alias, each in groups.items() if not isinstance(each, str)}
-    verdict = judge(groups, known={alias: list(unattended(alias, each)) for alias, each in running.items()})
+    known = {
+        alias: [*unattended(alias, each), *missing_statistics(context.of(alias))] for alias, each in running.items()
+    }
+    verdict = judge(groups, known=known)
     detailed = [alias for alias in machine if alias in running and (asked or verdict.findings[alias])]
     brief = {} if asked else {alias: each for alias, each in running.items() if alias not in detailed}
     overview = [render_overview(brief, time.time())] if brief else []

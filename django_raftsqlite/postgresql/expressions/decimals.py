@@ -19,6 +19,7 @@ from django.db.models import functions
 from django.db.models.expressions import Col, CombinedExpression, Ref
 from django.db.models.sql import Query
 
+from ...compiler import regrouped
 from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, is_customized, translates
 from . import types
@@ -273,7 +274,7 @@ def _exact_subquery(node: Any, compiler: Any) -> Sql:
 
 
 def _exact_reference(node: Any, compiler: Any) -> Sql:
-    return call("pg1_decimal", node.as_sql(compiler, compiler.connection), literal(type_of(node).places))
+    return call("pg1_decimal", regrouped(node).as_sql(compiler, compiler.connection), literal(type_of(node).places))
 
 
 def _exact_cast(node: Any, compiler: Any) -> Sql:

@@ -13,6 +13,7 @@ from django.db import models
 from django.db.models import functions
 from django.db.models.expressions import Col, CombinedExpression
 
+from ...compiler import regrouped
 from ..translations import Sql, translates
 from . import float4, types
 from .casts import as_float, coerced, within
@@ -170,5 +171,5 @@ def _absolute(node: Any, compiler: Any) -> Sql | None:
 def _spread(node: Any, compiler: Any) -> Sql | None:
     if type_of(node).kind == "numeric":
         return None
-    found: Sql = node.as_sql(compiler, compiler.connection, function=f"pg1_{node.function.lower()}")
+    found: Sql = regrouped(node).as_sql(compiler, compiler.connection, function=f"pg1_{node.function.lower()}")
     return found

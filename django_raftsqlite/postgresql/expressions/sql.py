@@ -11,6 +11,7 @@ from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
 from django.db.models.expressions import Col, CombinedExpression, Ref
 
+from ...compiler import regrouped
 from ..translations import Sql
 from .types import declared_field
 
@@ -79,6 +80,7 @@ def _is_simple(node: Any) -> bool:
 
 def by_django(node: Any, compiler: Any) -> Sql:
     """Return the SQL that Django writes for a node. The node's children are translated as usual."""
+    node = regrouped(node)
     found: Sql = getattr(node, "as_sqlite", node.as_sql)(compiler, compiler.connection)
     return found
 

@@ -268,9 +268,9 @@ def test_an_inlined_integer_is_not_taken_for_the_number_of_a_column(db: dbapi.Co
 
 
 def test_of_too_many_parameters_that_are_no_literals_sqlite_speaks(db: dbapi.Connection) -> None:
-    """Fractions may be another number when they are read again from a text."""
+    """The text of a statement cannot hold a NUL character."""
     with pytest.raises(OperationalError, match="too many SQL variables"):
-        db.execute(f"SELECT 1 WHERE 1 IN ({','.join('?' * 40_000)})", [0.1] * 40_000)
+        db.execute(f"SELECT 1 WHERE 1 IN ({','.join('?' * 40_000)})", ["\0"] * 40_000)
     with pytest.raises(ProgrammingError):
         db.execute(f"SELECT 1 WHERE 1 IN ({','.join('?' * 10)})", [1] * 40_000)
 

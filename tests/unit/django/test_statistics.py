@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from io import StringIO
+from unittest.mock import Mock
 
 import pytest
-from django.core.management import call_command
-from django.db import connection, transaction
+from django.core.management import CommandError, call_command
+from django.db import OperationalError, connection, transaction
 
 from django_raftsqlite import statistics
 from django_raftsqlite.gateway import gateway
+from django_raftsqlite.management import planner
 from django_raftsqlite.statistics import analyze
 
 TABLE = 'odd "100%" table'
@@ -113,3 +115,29 @@ def test_nothing_is_analyzed_while_a_member_runs_the_first_release(monkeypatch, 
     monkeypatch.setattr(statistics, "read_protocol", lambda _reader: 2)
     assert analyze("default") == []
     assert "until all members run" in caplog.text
+
+
+def raft(*words: str) -> str:
+    out = StringIO()
+    call_command("raft", *words, stdout=out)
+    return out.getvalue()
+
+
+def test_the_status_names_a_large_table_until_it_is_analyzed() -> None:
+    steps = [
+        (lambda: add_rows(9999), False),
+        (lambda: add_rows(1), True),
+        (analyze, False),
+        (lambda: sql(f"INSERT INTO {QUOTED} (id) VALUES (1000000)"), False),
+        (lambda: add_rows(10_000), True),
+        (lambda: raft("compatibility"), False),
+    ]
+    for step, expected in steps:
+        step()
+        assert (f"statistics of {TABLE} are missing or far off" in raft("status")) == expected
+
+
+def test_a_command_that_could_not_analyze_says_what_to_type(monkeypatch) -> None:
+    monkeypatch.setattr(planner, "analyze", Mock(side_effect=OperationalError("no leader")))
+    with pytest.raises(CommandError, match=r"rows are in place.*no leader.*raft analyze --database default"):
+        raft("compatibility")
