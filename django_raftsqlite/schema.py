@@ -139,7 +139,9 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
             finally:
                 self.being_removed = frozenset()
 
-    def _remake_table(self, model, create_field=None, delete_field=None, alter_fields=None):
+    def _remake_table(
+        self, model: Any, create_field: Any = None, delete_field: Any = None, alter_fields: Any = None
+    ) -> None:
         # Otherwise, what others write between the copy and the DROP TABLE would be lost.
         with self.one_transaction(), ExitStack() as stack:
             if not self.collect_sql:
@@ -159,11 +161,12 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
                 stack.callback(setattr, through._meta, "db_table", old_name)
             super()._alter_many_to_many(model, old_field, new_field, strict)  # type: ignore[misc]
 
-    def _create_index_sql(self, model, *, expressions=None, **options):
+    def _create_index_sql(self, model: Any, *, expressions: Any = None, **options: Any) -> Any:
         return super()._create_index_sql(model, expressions=_without_null_order(expressions), **options)  # type: ignore[misc]
 
-    def _create_unique_sql(self, *args, expressions=None, **options):
-        return super()._create_unique_sql(*args, expressions=_without_null_order(expressions), **options)  # type: ignore[misc]
+    def _create_unique_sql(self, model, fields, *args, **options):
+        options["expressions"] = _without_null_order(options.get("expressions"))
+        return super()._create_unique_sql(model, fields, *args, **options)  # type: ignore[misc]
 
     def alter_db_table(self, model, old_db_table, new_db_table):
         super().alter_db_table(model, old_db_table, new_db_table)
@@ -204,5 +207,5 @@ def _without_null_order(expressions: Any) -> Any:
     """Remove `NULLS FIRST` and `NULLS LAST`, which SQLite refuses, from the resolved expressions of an index."""
     for node in expressions.flatten() if expressions else ():
         if isinstance(node, OrderBy):  # resolving has made a copy
-            node.nulls_first = node.nulls_last = None
+            node.nulls_first = node.nulls_last = None  # type: ignore[assignment]
     return expressions
