@@ -12,9 +12,9 @@ from typing import Any
 import django
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, ProgrammingError
-from django.db.models import Max, Min
+from django.db.models import Max, Min, Value
 from django.db.models.constants import OnConflict
-from django.db.models.expressions import Col
+from django.db.models.expressions import Col, Ref
 from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.where import WhereNode
 
@@ -171,9 +171,17 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         if self.selects_exactly and self.query.group_by is not None:
-            # Without an alias, Django groups by the number form, not by the position of the exact form.
-            select = [(node, sql, None if decimals.is_computed(node) else alias) for node, sql, alias in select]
+            select = [self._grouped_as_number(*column) for column in select]
         return super().get_group_by(select, order_by)
+
+    def _grouped_as_number(self, node: Any, sql: Sql, alias: str | None) -> tuple[Any, Sql, str | None]:
+        """Hide a computed decimal's alias, or Django would group by the position of the exact form."""
+        if not decimals.is_computed(node):
+            return node, sql, alias
+        named = () if self.query.group_by is True else self.query.group_by
+        if any(isinstance(each, Ref) and vars(each)["refs"] == alias for each in named):
+            node = Value(None)  # Django has this term, and would add the outer columns of a subquery
+        return node, sql, None
 
     def get_combinator_sql(self, combinator: str, all: bool) -> Any:
         self._parts: list[Any] = []

@@ -61,7 +61,7 @@ class ContainerSchema(PlainSchemaEditor):
 
     def _remake_table(self, model: Any, *args: Any, **kwargs: Any) -> None:
         with self._leaving_empty([(index, index) for index in model._meta.indexes]):
-            super()._remake_table(model, *args, **kwargs)  # type: ignore[no-untyped-call]
+            super()._remake_table(model, *args, **kwargs)
 
     @contextmanager
     def _leaving_empty(self, pairs: list[tuple[Any, Any]]) -> Iterator[None]:
@@ -88,4 +88,4 @@ class ContainerSchema(PlainSchemaEditor):
             # An index without entries costs nothing, and later migrations can rename or remove it.
             sql = "CREATE INDEX %(name)s ON %(table)s ((0)) WHERE 0"
             options = {"name": options["name"], "sql": sql, "expressions": Value(0)}  # a rebuild relabels these
-        return super()._create_index_sql(model, **options)  # type: ignore[no-untyped-call]
+        return super()._create_index_sql(model, **options)

@@ -115,7 +115,7 @@ def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str],
         first = fill("{0} ORDER BY {1}", first, _joined(within))
     template = '({0}) AND {1} IN (SELECT ({2} LIMIT 1) FROM ({3}) AS "the groups")'
     sql, params = fill(template, condition, pk, first, groups)
-    compiler.where = WhereNode([ExtraWhere([sql], params)])
+    compiler.where = WhereNode([ExtraWhere([sql], params)])  # type: ignore[list-item]
 
 
 def first_of_each_group(compiler: Any, as_sql: Callable[..., Sql], *, with_limits: bool) -> Sql:
@@ -136,7 +136,7 @@ def first_of_each_group(compiler: Any, as_sql: Callable[..., Sql], *, with_limit
         if compiler.select is not None:  # Django reads the columns even if it sends no query
             compiler.select = compiler.select[: compiler.col_count]
     operations = compiler.connection.ops
-    columns = ", ".join(operations.quote_name(alias) for _, _, alias in compiler.select)
+    columns = ", ".join(operations.quote_name(alias) for _, _, alias in compiler.select or ())
     parts = [f'SELECT {columns} FROM ({sql}) WHERE "place in group" = 1 ORDER BY {compiler.order_of_groups}']
     if query.explain_info:
         parts.insert(0, operations.explain_query_prefix(query.explain_info.format, **query.explain_info.options))

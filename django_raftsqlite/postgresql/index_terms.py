@@ -43,7 +43,7 @@ def indexes_of(model: Any) -> Indexes:
             declared.append((index.fields or list(map(_without_modifiers, index.expressions)), index.condition))
 
     def name_of(column: Any) -> str | None:
-        text = column.name if type(column) is models.F else column
+        text = vars(column)["name"] if type(column) is models.F else column
         return names.get(text.lstrip("-")) if isinstance(text, str) else None
 
     found = Indexes([], set(), set(), set())
@@ -84,7 +84,8 @@ def with_index_terms(node: Any, compiler: Any, *, beneath_or: bool = False) -> A
     """Return a WHERE clause with the added terms, or the same object if it needs none."""
     if not isinstance(node, WhereNode):
         term = _term(node, compiler, beneath_or=beneath_or)
-    elif node.negated and len(node.children) == 1 and _is_boolean_test(test := node.children[0]):
+    elif node.negated and len(node.children) == 1 and _is_boolean_test(node.children[0]):
+        test: Any = node.children[0]
         term = _term(lookups.Exact(test.lhs, not test.rhs), compiler, beneath_or=beneath_or)
     elif node.negated or node.connector == XOR:
         return node
@@ -100,7 +101,7 @@ def _is_boolean_test(node: Any) -> bool:
     return type(node) is lookups.Exact and isinstance(node.rhs, bool) and type_of(node.lhs).kind == "boolean"
 
 
-def _term(node: Any, compiler: Any, *, beneath_or: bool) -> ExtraWhere | None:
+def _term(node: Any, compiler: Any, *, beneath_or: bool) -> Any:
     ignores_case = type(node) in {lookups.IExact, lookups.IStartsWith} and type(node.rhs) is str
     if not (ignores_case or _is_boolean_test(node)) or not is_column(node.lhs):
         return None

@@ -357,3 +357,17 @@ def test_the_collation_of_a_column_is_not_read_from_another_columns_expression(d
         finally:
             cursor.execute("DROP TABLE collated")
     assert {each.name: each.collation for each in found} == {"a": "NOCASE", "b": None, "c": None}
+
+
+def test_rows_with_equal_sums_in_a_subquery_form_one_group(databases: Databases) -> None:
+    def ask() -> Any:
+        total = Entry.objects.filter(n=OuterRef("n")).values("n").annotate(total=Sum("price")).values("total")
+        found = rows(n=[1, 1, 2, 3], price=[D("0.10"), D("0.20"), D("0.30"), D(1)])
+        return found.values(total=Subquery(total)).annotate(count=models.Count("id")).order_by("total")
+
+    assert [row["count"] for row in databases.same(ask, Entry).value] == [3, 1]
+
+
+def test_the_extremes_of_an_indexed_decimal_can_be_computed_with(databases: Databases) -> None:
+    spread = models.Max("price") - models.Min("price")
+    assert databases.same(lambda: rows(price=[D("0.10"), 3]).aggregate(v=spread), Entry).value == {"v": D("2.90")}

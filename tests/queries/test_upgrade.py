@@ -55,14 +55,14 @@ def test_until_the_upgrade_ends_such_a_write_runs_as_before_with_a_warning(tmp_p
         assert Account.objects.filter(name__startswith="A").delete()[0] == 1  # this needs no function
         assert Account.objects.get(balance=F("balance") / 4 + Decimal("7.5"))  # nor may a read wait
         assert "until all members are upgraded" not in caplog.text
-        Account.objects.update(balance=F("balance") / 4)
+        Account.objects.update(balance=F("balance") / (F("id") + 3))
         assert Account.objects.get().balance == 2
         assert "until all members are upgraded" in caplog.text
         with pytest.raises(NotSupportedError, match=r"calls pg1_lower\(\).*protocol version 6"):
             value_of(connection, f"CREATE INDEX folded ON {Account._meta.db_table} (PG1_LOWER(name))")
     with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE, tmp_path) as connection:
         eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(6,)], "protocol 6")
-        Account.objects.update(balance=F("balance") / 4)
+        Account.objects.update(balance=F("balance") / (F("id") + 3))
         assert Account.objects.get().balance == Decimal("0.50")
 
 

@@ -56,7 +56,8 @@ def remembered(function: Callable[[Any, Any], _T]) -> Callable[[Any, Any], _T]:
 
     @wraps(function)
     def recall(node: Any, compiler: Any) -> _T:
-        state = compiler.selects_exactly, may_rewrite(compiler), timezone.get_current_timezone_name()
+        forms = compiler.selects_exactly, bool(getattr(compiler, "extremes_from", None))
+        state = forms, may_rewrite(compiler), timezone.get_current_timezone_name()
         key, known = (function, id(node), state), vars(compiler).setdefault("remembered", {})
         if key not in known:
             known[key] = function(node, compiler), node  # the node is kept, so that its id is not used again
