@@ -175,8 +175,13 @@ def pip(*words: str | Path) -> None:
 def link_dependencies(folder: Path) -> None:
     """Link the tests' dependencies, but not this package, into an environment, so that no download is needed."""
     for distribution in map(metadata.distribution, DEPENDENCIES):
-        for name in {file.parts[0] for file in distribution.files or ()} - {"..", "__pycache__"}:
-            (folder / name).symlink_to(str(distribution.locate_file(name)))
+        packages = Path(str(distribution.locate_file("")))
+        names = {file.parts[0] for file in distribution.files or ()} - {"..", "__pycache__"}
+        # An old pip installs from source without a wheel. The files listed are then those of the source.
+        names |= {path.name for path in packages.glob(f"{distribution.name}-*.egg-info")}
+        for name in names:
+            if (packages / name).exists():
+                (folder / name).symlink_to(packages / name)
 
 
 class Machine:
