@@ -113,8 +113,14 @@ def _term(node: Any, compiler: Any, *, beneath_or: bool) -> Any:
         return ExtraWhere([f"{column} = {node.rhs:d}"], []) if name in indexes.plain else None
     if name not in indexes.upper or type_of(node.lhs) != TEXT:
         return None
+    return _upper_case_term(node, column)
+
+
+def _upper_case_term(node: Any, column: str) -> ExtraWhere | None:
     text = unicode.upper(node.rhs)
     if type(node) is lookups.IExact:
         return ExtraWhere([f"pg1_upper({column}) = %s"], [text])
-    # No character of UTF-8 begins with the byte 0xFF.
-    return ExtraWhere([f"pg1_upper({column}) BETWEEN %s AND %s || x'FF'"], [text, text])
+    if not text or text[-1] in "\ud7ff\U0010ffff":  # no character follows these
+        return None
+    # The planner estimates a range from its statistics only if both ends are constants.
+    return ExtraWhere([f"pg1_upper({column}) BETWEEN %s AND %s"], [text, text[:-1] + chr(ord(text[-1]) + 1)])
