@@ -17,7 +17,7 @@ from django.db.models.sql.where import WhereNode
 from ...dbapi.types import adapt
 from ...gateway import SQLiteConnection
 from ..assignment import bound
-from ..index_terms import indexes_of, with_index_terms
+from ..index_terms import indexes_of
 from .catalog import ENTRIES, Index, looking_up
 from .keys import Need, Range
 from .lookups import Search
@@ -99,7 +99,7 @@ class Planner:
         compiler = self._compiler
         with suppress(EmptyResultSet, FullResultSet, apsw.Error):  # it may refer to an outer query
             tables, joining = compiler.get_from_clause()
-            where, params = compiler.compile(with_index_terms(WhereNode(self._required), compiler))
+            where, params = compiler.compile(WhereNode(self._required))
             values = tuple(map(adapt, bound([*joining, *params])))
             sql = re.sub("%[%s]", lambda found: "?" if found[0] == "%s" else "%", f"{' '.join(tables)} WHERE {where}")
             steps = self._look_up(f"EXPLAIN QUERY PLAN SELECT 1 FROM {sql}", *values)
