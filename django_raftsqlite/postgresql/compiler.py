@@ -32,6 +32,7 @@ from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
+from .semi_joins import with_semi_joins
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
@@ -61,6 +62,7 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if type(node) is Col:
             return super().compile(node)  # by far the most frequent node
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
+            node = with_semi_joins(node, self) if self.is_executing else node
             node = self.narrowed(with_index_terms(node, self))
         own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)

@@ -13,7 +13,7 @@ from django.db.models.sql.where import ExtraWhere, WhereNode
 from ..sqlite.text import has_keyword
 from .expressions.by_value import sortable
 from .expressions.sql import call, fill, is_condition, ordinary
-from .grouping import columns_of, has_real_key, rows_and_condition
+from .grouping import has_real_key, key_columns, rows_and_condition
 from .index_terms import is_column, lead_an_index
 from .translations import Sql
 
@@ -30,7 +30,7 @@ def _keys(compiler: Any) -> list[Any]:
         )
         targets, alias, _ = query.trim_joins(targets, joins, path)
         for target in targets:
-            found += [sortable(each) for each in columns_of(transform(target, alias))]
+            found += [sortable(each) for each in key_columns(transform(target, alias))]
     return found
 
 
@@ -38,7 +38,7 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
     """Return the SQL of each term of the order, and its direction. A term names no column of the result."""
     found: list[tuple[Sql, str]] = []
     for term, _ in order_by:
-        for each in columns_of(getattr(term.expression, "source", term.expression)):
+        for each in key_columns(getattr(term.expression, "source", term.expression)):
             copy = term.copy()
             copy.expression = each
             sql, params = compiler.compile(copy)

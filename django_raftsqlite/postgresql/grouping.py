@@ -28,7 +28,7 @@ _PURE = (
 )
 
 
-def columns_of(node: Any) -> list[Any]:
+def key_columns(node: Any) -> list[Any]:
     """Return the columns of a composite key, or else the node itself."""
     return node.get_cols() if isinstance(node, ColPairs) else [node]
 
@@ -43,7 +43,7 @@ def _inputs(node: Any) -> Iterator[Any]:
         for each in sources:
             yield from _inputs(each)
     elif type(node) is not models.Value:
-        yield from columns_of(node)
+        yield from key_columns(node)
 
 
 def _is_determined(node: Any, aliases: set[str]) -> bool:
@@ -101,7 +101,7 @@ class GroupingByKeys:
 
     def collapse_group_by(self, expressions: Any, having: Any) -> list[Any]:  # noqa: ARG002 - Django's signature
         """Leave out what a primary key determines. SQLite takes such a value from any row of the group."""
-        columns = [column for each in expressions for column in columns_of(each) if is_column(column)]
+        columns = [column for each in expressions for column in key_columns(each) if is_column(column)]
         keys, self._single = [], set()
         for alias, table in self.query.alias_map.items():
             if table.parent_alias in self._single and _joins_one_row(table):

@@ -16,12 +16,6 @@ FAILING = {
         backends.sqlite.tests.TestTransactionMode.test_default_transaction_mode
         backends.test_ddl_references.ExpressionsTests.test_rename_table_references_without_alias
         backends.test_ddl_references.ExpressionsTests.test_str
-        db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_year_exact_lookup
-        db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_year_greaterthan_lookup
-        db_functions.datetime.test_extract_trunc.DateFunctionTests.test_extract_year_lessthan_lookup
-        db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_year_exact_lookup
-        db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_year_greaterthan_lookup
-        db_functions.datetime.test_extract_trunc.DateFunctionWithTimeZoneTests.test_extract_year_lessthan_lookup
         expressions.tests.BasicExpressionsTests.test_aggregate_subquery_annotation
         indexes.tests.CoveringIndexTests.test_covering_func_index
         indexes.tests.CoveringIndexTests.test_covering_index

@@ -8,7 +8,7 @@ from datetime import date, timedelta
 import apsw
 import pytest
 from django.db import connection, models
-from django.db.models import Count, Max, Min, Q, Sum
+from django.db.models import Count, Exists, Max, Min, OuterRef, Q, Sum
 from django.db.models.functions import Upper
 from django.test.utils import CaptureQueriesContext
 
@@ -78,6 +78,16 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_an_index_spares_a_query_the_other_rows(steps, name):
     assert steps(CASES[name], IndexedTicket) < ROWS < steps(CASES[name], PlainTicket) < 200 * ROWS
+
+
+@pytest.mark.parametrize(
+    ("outer", "inner"), [(Q(), Q(urgent=True)), (Q(cost__gte=0), Q(title__iexact="É77")), (Q(pk=5), Q(done=True))]
+)
+def test_exists_starts_from_the_side_with_few_rows(steps, outer, inner):
+    def ask(rows):
+        return rows.filter(outer, Exists(rows.filter(inner, previous=OuterRef("pk"))))
+
+    assert steps(ask, IndexedTicket) < ROWS
 
 
 def test_a_partial_index_still_serves_its_condition(databases):

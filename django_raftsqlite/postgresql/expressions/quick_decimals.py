@@ -94,7 +94,7 @@ def exact(node: Any, compiler: Any) -> Sql:
     if _passes_on(node):
         return _by_branch(node, compiler, exact)
     if type_of(node) == types.UNKNOWN and getattr(node, "value", None) is not None:
-        return decimals.to_decimal(node, compiler)  # a branch's text must not pass for a formula
+        return decimals.to_decimal(node, compiler)  # a branch's text must not pass for postfix notation
     needs_text = type_of(node).kind == "numeric" and not isinstance(node, models.Value)
     if needs_text and (found := units_of(node, compiler)):
         return unless(found.rare, decimals.exact(node, compiler), found.text)
@@ -104,13 +104,13 @@ def exact(node: Any, compiler: Any) -> Sql:
 def for_result(node: Any, compiler: Any) -> Sql:
     """Return a column that only its converter reads: a number where that is exact, or a text for :func:`finished`."""
     node = unwrapped(node)
-    is_total = isinstance(node, models.Sum | models.Window)  # a formula has each of its sums only once
+    is_total = isinstance(node, models.Sum | models.Window)  # postfix notation has each of its sums only once
     if type_of(node).places is not None and not is_total and (found := units_of(node, compiler)):
         return unless(found.rare, decimals.exact(node, compiler), found.number)
-    return _formula(node, compiler)
+    return _postfix(node, compiler)
 
 
-def _formula(node: Any, compiler: Any) -> Sql:
+def _postfix(node: Any, compiler: Any) -> Sql:
     """Return operands, followed by the operations that the converter has yet to do: `1.00 3 divide`.
 
     A quotient has more digits than SQLite holds. Unlike a function in SQL, the converter sees only the returned rows,
@@ -130,7 +130,7 @@ def _formula(node: Any, compiler: Any) -> Sql:
             found = _then(found, total.varying, "round")
         return _then(found, rows.count(), "divide") if isinstance(rows.aggregate, models.Avg) else found
     if type(node) is CombinedExpression and node.connector in {"+", "-", "*", "/"}:
-        found = _then(_formula(node.lhs, compiler), _formula(node.rhs, compiler), decimals.OPERATORS[node.connector])
+        found = _then(_postfix(node.lhs, compiler), _postfix(node.rhs, compiler), decimals.OPERATORS[node.connector])
         if node.connector != "/" or types.number_of(node.rhs):
             return found
         if divisor := units_of(node.rhs, compiler):  # a division by zero must fail the statement itself
@@ -138,7 +138,7 @@ def _formula(node: Any, compiler: Any) -> Sql:
     if isinstance(node, functions.Extract) and (microseconds := quick_times.epoch(node, compiler)):
         return fill("({0} || 'e-6')", microseconds)
     if _passes_on(node):
-        return _by_branch(node, compiler, _formula)
+        return _by_branch(node, compiler, _postfix)
     return _operand(node, compiler)
 
 
@@ -154,10 +154,10 @@ def _then(first: Sql, second: Sql, operation: str) -> Sql:
     return fill(f"(({{0}}) || ' ' || ({{1}}) || ' {operation}')", first, second)
 
 
-def finished(formula: str) -> Decimal:
-    """Compute a formula that a query has returned."""
+def finished(postfix: str) -> Decimal:
+    """Compute the postfix notation that a query has returned."""
     stack: list[Any] = []
-    for word in formula.split():
+    for word in postfix.split():
         if operation := OPERATIONS.get((word, 2)):
             stack[-2:] = [operation(*stack[-2:])]
         else:

@@ -81,7 +81,7 @@ def _zones(node: Any, compiler: Any) -> tuple[str, str] | None:
 
 
 def part(node: Any, compiler: Any) -> Sql | None:
-    """Return an Extract or a Trunc."""
+    """Return an Extract or a Trunc. A comment names it, since nobody would recognize it in a log of queries."""
     unit = str(node.lookup_name if isinstance(node, functions.Extract) else node.kind).lower()
     kind = type_of(node.lhs).kind
     if (names := _zones(node, compiler)) is None or kind == ("date" if unit in _OF_CLOCK else "time"):
@@ -95,7 +95,8 @@ def part(node: Any, compiler: Any) -> Sql | None:
         template = truncated.format(local)
     else:
         return None
-    return repeating(f"({template})", [node.lhs], ordinary(node.lhs, compiler))
+    name = "extract" if isinstance(node, functions.Extract) else "trunc"
+    return repeating(f"(/* {name} {unit} */ {template})", [node.lhs], ordinary(node.lhs, compiler))
 
 
 def _fraction(moment: str, kind: str) -> str:

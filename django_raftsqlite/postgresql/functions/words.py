@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from ...exceptions import DataError
@@ -31,7 +32,9 @@ class WordCache(dict[str, Result]):
         result = self._compute(word)
         if len(word) <= _MAX_CACHED_LENGTH:
             if len(self) >= _MAX_CACHED_WORDS:
-                self.clear()
+                with suppress(KeyError):  # the common words came first, so they stay
+                    while len(self) > _MAX_CACHED_WORDS // 2:
+                        self.popitem()
             self[word] = result
         return result
 

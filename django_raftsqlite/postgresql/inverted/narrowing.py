@@ -56,9 +56,14 @@ class Narrowing(SQLCompiler):
         finally:
             _executing.reset(token)
 
+    @property
+    def is_executing(self) -> bool:
+        """Whether the SQL is about to run, and so may depend on this node's present data."""
+        return bool(_executing.get())
+
     def narrowed(self, where: Any) -> Any:
         """Return the query's WHERE clause, or if it has searches, a copy in which they use their indexes."""
-        if _executing.get() and 0 < len(_searches(where)) <= _MAX_SEARCHES:
+        if self.is_executing and 0 < len(_searches(where)) <= _MAX_SEARCHES:
             return _with_candidates(where, [each for each in _conditions(where, AND) if not _searches(each)])
         return where
 

@@ -3,34 +3,23 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from functools import cached_property
 from math import inf, isqrt
 from typing import Any, Final, NamedTuple
 
-import apsw
-from django.core.exceptions import EmptyResultSet, FullResultSet
-from django.db.models.sql.where import WhereNode
-
-from ...dbapi.types import adapt
 from ...gateway import SQLiteConnection
-from ..assignment import bound
 from ..index_terms import indexes_of
+from ..probing import FEW_ROWS, Probe
 from .catalog import ENTRIES, Index, looking_up
 from .keys import Need, Range
 from .lookups import Search
 
 SHARE: Final = 0.2
 """The share of a table's rows above which a scan is faster, unless the test of a row calls Python."""
-FEW_ROWS: Final = 200
-"""A number of candidates that slows no query noticeably."""
 _SLOW: Final = 30
 """The number of candidates that can be listed in the time of one test in Python."""
 _FETCH: Final = 20
 """The same for the time in which a row is fetched."""
-_STEPS_PER_ROW: Final = 15
 _FEW_ENTRIES: Final = 200
 _SIZES: Final = f"""SELECT json_group_array((
     SELECT iif(count(*) < ?1, total(count), 9e999) FROM (
@@ -63,13 +52,13 @@ class Planner:
     """
 
     def __init__(self, compiler: Any, reader: SQLiteConnection, required: list[Any]) -> None:
-        self._compiler, self._reader, self._required = compiler, reader, required
+        self._compiler, self._others = compiler, Probe(compiler, reader, required)
         self._look_up = looking_up(reader)
 
     def plan(self, index: Index, search: Search) -> Plan | None:
         """Return the plan, or None if the query is faster without the index."""
         cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
-        if index.serving is None or self._others_find_at_most(FEW_ROWS // cost):
+        if index.serving is None or self._others.finds_at_most(FEW_ROWS // cost):
             return None
         most = index.serving.rows * cost if cost > 1 else self._most_candidates(index.serving.rows)
         pending, ranges = index.pending(self._look_up, most + 1), list(set(_ranges(search.need)))
@@ -78,7 +67,7 @@ class Planner:
             ((sizes,),) = self._look_up(_SIZES, entries, index.serving.number, json.dumps(ranges))
             plan = _chosen(search.need, dict(zip(ranges, json.loads(sizes), strict=True)), _FETCH + cost)
             if (rows := plan.rows + pending) <= most:
-                return None if rows > FEW_ROWS and self._others_find_at_most(int(rows) // cost) else plan
+                return None if rows > FEW_ROWS and self._others.finds_at_most(int(rows) // cost) else plan
         return None
 
     def _most_candidates(self, rows: int) -> int:
@@ -90,42 +79,6 @@ class Planner:
         if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
             return most
         return min(most, FEW_ROWS + 2 * isqrt(query.high_mark * rows))
-
-    @cached_property
-    def _others(self) -> tuple[str, tuple[Any, ...]] | None:
-        """The query with only the required conditions, and its parameters, if ordinary indexes serve it."""
-        if not self._required:
-            return None
-        compiler = self._compiler
-        with suppress(EmptyResultSet, FullResultSet, apsw.Error):  # it may refer to an outer query
-            tables, joining = compiler.get_from_clause()
-            where, params = compiler.compile(WhereNode(self._required))
-            values = tuple(map(adapt, bound([*joining, *params])))
-            sql = re.sub("%[%s]", lambda found: "?" if found[0] == "%s" else "%", f"{' '.join(tables)} WHERE {where}")
-            steps = self._look_up(f"EXPLAIN QUERY PLAN SELECT 1 FROM {sql}", *values)
-            if not any(self._reads_all(step[-1]) for step in steps):
-                return f"SELECT 1 FROM {sql} LIMIT 1 OFFSET ?", values
-        return None
-
-    def _reads_all(self, step: str) -> bool:
-        """Return whether a step of SQLite's plan scans a table, or an index that is not partial."""
-        found = re.fullmatch(r"SCAN \S+(?: USING (?:COVERING )?INDEX (.+))?", step)
-        partial = "SELECT 1 FROM sqlite_schema WHERE name = ? AND sql LIKE '% WHERE %'"
-        return found is not None and not self._look_up(partial, found[1])
-
-    def _others_find_at_most(self, rows: int) -> bool:
-        """Return whether the required conditions quickly reduce the query to so few rows."""
-        if self._others is None:
-            return False
-        sql, values = self._others
-        self._reader.set_progress_handler(lambda: True, _STEPS_PER_ROW * (rows + FEW_ROWS), id=Planner)
-        try:
-            # SQLite would count the steps of a cached statement's earlier runs too.
-            return not self._reader.execute(sql, (*values, rows), can_cache=False).fetchall()
-        except Exception:  # an interruption, or a function's error, which only the query itself may report
-            return False
-        finally:
-            self._reader.set_progress_handler(None, id=Planner)
 
 
 def _ranges(need: Need | Range) -> Iterator[Range]:

@@ -64,6 +64,12 @@ plans.add(
     *each("Q({}=<ticket.title>)", "title__iexact title__istartswith previous__title__iexact"),
     *("Q(level=2)", "Q(cost__gt=1)", "Q(id__in=[])"),
 )
+plans.add(
+    "ticket.test",
+    "Q(Exists(<ticket.all>.filter(<ticket.term>, previous=OuterRef('pk'))))",
+    "Q(Exists(<ticket.all>.filter(<ticket.term> | Q(level=OuterRef('level')), done=True, id=OuterRef('previous'))))",
+    "Q(Exists(<ticket.all>.filter(<ticket.term>, previous__level=OuterRef('previous__level'))<ticket.slice>))",
+)
 plans.add("ticket.term", "<ticket.test>", "<ticket.test>", "~<ticket.test>")
 plans.add(
     "ticket.rows",

@@ -177,6 +177,10 @@ COMMANDS = """
     raft restore --storage backups --to 2026-11-20T14:03:00Z
     raft restore --to-index 81233
     raft load old.sqlite3 --yes --timeout 600 --database default
+    raft load old.sqlite3 --noinput
+    raft restore --no-input
+    raft copy --from postgresql --to default --noinput
+    raft compatibility --database default
     raft http --bind 127.0.0.1:4001 --users users.json --allow-load backups --database default
     runcluster --nodes 3 --port 8000 --raft-port 7100 --dir data --noreload --no-restart
     runcluster --migrate --run "loaddata shop"
@@ -186,7 +190,8 @@ COMMANDS = """
 SETTINGS = """
     node peers join role readmit secret tls reads max_staleness timeout lease_timeout transaction_mode init_command
     functions election_timeout apply_timeout max_transaction_bytes wal_limit log_entries log_bytes snapshot_rate
-    on_divergence archive mode host group slow_statement
+    on_divergence archive mode host group slow_statement follows port_offset priority zone page_size isolation_level
+    compatibility round_decimals
 """
 """Keys of OPTIONS."""
 
@@ -206,8 +211,9 @@ HTTP_ROUTES = """
 """
 
 CHECKS = """
-    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E014
-    W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014 W015 W016 W017
+    E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E014 E020 E030 E033 E034
+    W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014 W015 W016 W017 W018 W019
+    W030 W040 W050 W053 W054 W057 W060 W061 W062 W063
 """
 
 EVENTS = """

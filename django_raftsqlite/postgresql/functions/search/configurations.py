@@ -34,7 +34,6 @@ class Configuration:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._stems = WordCache(self._stem)
         self._pieces = WordCache(lambda piece: self._parse(f" {piece}"))
 
     def lexeme(self, kind: Kind, token: str) -> str | None:
@@ -42,7 +41,7 @@ class Configuration:
         if kind in _NOT_INDEXED or is_too_long(token):
             return None
         if self._name != "simple" and (kind is Kind.WORD or kind is Kind.HYPHENATED):
-            return self._stems[token]
+            return self._stem(token)
         return lower(token)
 
     def lexemes(self, text: str) -> tuple[str, ...]:
@@ -62,7 +61,7 @@ class Configuration:
             return ""
         if len(token.encode()) > _MAX_STEMMED_BYTES:
             return word
-        return _stemmer(language)().stemWord(word) or word  # a stemmer has state, so threads cannot share one
+        return _stems(language)[word]
 
 
 @lru_cache(maxsize=64)
@@ -84,6 +83,12 @@ def _stemmer(language: str) -> Any:
     # snowballstemmer.stemmer() would prefer PyStemmer, whose version the members do not compare.
     require_stemmer()
     return getattr(import_module(f"snowballstemmer.{language}_stemmer"), f"{language.title()}Stemmer")
+
+
+@cache
+def _stems(language: str) -> WordCache[str]:
+    # A stemmer has state, so threads cannot share one.
+    return WordCache(lambda word: _stemmer(language)().stemWord(word) or word)
 
 
 @cache
