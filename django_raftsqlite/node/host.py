@@ -66,6 +66,7 @@ from .log.retention import PREFIX as SNAPSHOTS
 from .log.retention import Upkeep
 from .messages import MemberReport, Message
 from .protocol import Protocol
+from .reads.pacing import CommitPacing
 from .reads.visibility import PREFIX as VISIBLE
 from .reads.visibility import Visibility
 from .serving import Serving
@@ -235,6 +236,8 @@ class HostedNode(Calls):
         self._visibility = Visibility(
             self, driver, machine, applier, note=self._note, page=self._lease_page, member_reports=reports
         )
+        self._pacing = CommitPacing(driver, applier, reports, self._visibility)
+        machine.before_commit = self._pacing.wait
         self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
         self._protocol = Protocol(address, config.protocols, self, driver, reports, leader=leader)
         self._receipts = Receipts(driver, self._applied)
@@ -439,6 +442,7 @@ class HostedNode(Calls):
     def progress(self) -> MemberReport:
         report = self._report.progress()
         report["log_time"] = self._log_time.now()
+        report["prepared"] = self._pacing.prepared
         report["read_wait"] = self._slow_reads.usual_wait()
         return report
 

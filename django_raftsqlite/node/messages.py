@@ -45,6 +45,7 @@ class MemberReport(TypedDict, total=False):
     applying: ApplyingStatus | None
     turn: str | None  # the description of the transaction that has the turn
     transactions: list[tuple[Any, ...]]
+    prepared: int  # the last long entry that the member has executed up to its COMMIT
     read_wait: float | None  # the seconds that a current read usually waits if no lease answers it
 
     # Copies, backups and disks

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import apsw
 
+from django_raftsqlite.node.reads.pacing import LONG_SECONDS
+
 from .disk import VFS_NAME
 from .scenario import GENTLE, Fault
 from .world import Process
@@ -197,6 +199,10 @@ class Faults:
     def _long_entries(self, fault: Fault, machine: Machine) -> None:
         """Make the next entries take long everywhere. One member shows them early, and may then lose power."""
         first, chance = self._simulation.checks.last_committed + 1, self._world.random
+        if fault.amount > 0.85:  # so long that the faster members delay their COMMIT
+            for each in self._simulation.machines:
+                each.long_entries[first] = LONG_SECONDS + fault.lasts * chance.uniform(0.2, 1.0), 0.0
+            return
         for index in (first, first + 1):
             for each in self._simulation.machines:
                 each.long_entries[index] = fault.lasts * chance.uniform(0.6, 1.0), 0.0

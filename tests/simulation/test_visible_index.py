@@ -38,14 +38,14 @@ def serving(**settings):
         yield cluster
 
 
-def begin_long_write(cluster, *, quick=None, before_commit=0.0, after_commit=0.0):
+def begin_long_write(cluster, *, quick=None, before_commit=0.0, after_commit=0.0, slow=LONG):
     """Start an INSERT that takes long on all machines but ``quick``, and wait until the cluster has committed it."""
 
     def write(connection):
         connection.execute("DELETE FROM created")  # registers the process
         index = cluster.checks.last_committed + 1
         for machine in cluster.machines:
-            machine.long_entries[index] = (before_commit, after_commit) if machine is quick else (LONG, 0.0)
+            machine.long_entries[index] = (before_commit, after_commit) if machine is quick else (slow, 0.0)
         connection.execute(INSERT)
 
     visit = cluster.begin(cluster.first, write)
@@ -77,6 +77,23 @@ def test_no_page_waits_for_a_long_write_in_any_process(block):
             assert cluster.end(visit).result == {0} and visit.seconds < 3 * NO_WAIT
         cluster.end(write)
         assert [cluster.do(machine, count).result for machine in cluster.machines] == [1, 1, 1]
+
+
+def test_no_page_waits_because_one_member_applies_a_long_write_faster():
+    with serving() as cluster:
+        write = begin_long_write(cluster, quick=cluster.third, before_commit=0.6 * LONG)
+        cluster.let_pass(0.6 * LONG)
+        visit = cluster.do(cluster.second, count)
+        assert visit.result == 0 and visit.seconds < NO_WAIT
+        assert cluster.end(write).seconds < LONG + 2 * NO_WAIT
+        cluster.let_pass(NO_WAIT)
+        assert [shown(cluster, machine) for machine in cluster.machines] == [1, 1, 1]
+
+
+def test_slower_members_at_most_double_the_time_of_a_long_write():
+    with serving() as cluster:
+        write = begin_long_write(cluster, quick=cluster.first, before_commit=1.0, slow=10.0)
+        assert cluster.end(write).seconds == pytest.approx(2.0, abs=2 * NO_WAIT)
 
 
 def test_a_read_waits_for_a_write_that_one_distant_member_has_shown():

@@ -124,6 +124,8 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "priority": (int,),
     "zone": (str,),
     "paused": (int, float),
+    "prepared": (int,),
+    "applying": (dict,),
     "read_wait": (int, float),
     "log_bytes": (int,),
     "state": (list, tuple),

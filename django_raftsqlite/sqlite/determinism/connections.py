@@ -208,14 +208,15 @@ class TimeLimit:
 
     STEPS = 1000
 
-    def __init__(self, connection: apsw.Connection, seconds: float) -> None:
+    def __init__(self, connection: apsw.Connection, seconds: float, steps: int | None = None) -> None:
         self._connection = connection
+        self._steps = steps or self.STEPS
         self._deadline = monotonic() + seconds
         self._over = False
 
     def __enter__(self) -> None:
         self._connection.set_busy_timeout(0)
-        self._connection.set_progress_handler(self._is_over, self.STEPS, id=TimeLimit)
+        self._connection.set_progress_handler(self._is_over, self._steps, id=TimeLimit)
 
     def _is_over(self) -> bool:
         self._over = monotonic() > self._deadline

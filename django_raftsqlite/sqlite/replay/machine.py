@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -74,6 +74,9 @@ NOT_ALONE = "a restore must be alone in its entry"
 
 BRIEF_SECONDS = 0.025
 """The time limit for applying entries on a thread that must not block. The limit is half a heartbeat."""
+MAX_BATCH_SECONDS = 0.15
+"""The time limit of any other batch. A long entry would withhold the earlier ones, which current reads may need."""
+_BATCH_STEPS = 20_000
 
 
 class StateMachine:
@@ -88,6 +91,7 @@ class StateMachine:
     - ``verifications`` names the comparisons of the members' content that the last applied entry ordered.
     - ``begins`` is a callback that gets each request's position in the entry before the request runs. It is not
       called for position 0, unless the entry was restarted.
+    - ``before_commit`` is a callback that may delay the COMMIT of an entry outside a batch.
     - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
     - ``holders`` has the row locks as of ``applied_index``. Any thread may read it.
 
@@ -126,6 +130,7 @@ class StateMachine:
         self.vacuumed = 0
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
+        self.before_commit: Callable[[], object] = lambda: None
         self.open()
 
     def open(self) -> None:
@@ -337,7 +342,8 @@ class StateMachine:
         """
         self._batching, self._brief = True, brief
         try:
-            with TimeLimit(self._connection, BRIEF_SECONDS) if brief else nullcontext():
+            seconds, steps = (BRIEF_SECONDS, None) if brief else (MAX_BATCH_SECONDS, _BATCH_STEPS)
+            with TimeLimit(self._connection, seconds, steps):
                 yield
             if self._batch is not None:
                 self._commit(self._batch)
@@ -491,6 +497,7 @@ class StateMachine:
         self._runner.begin({} if alone is None else alone.pragmas)
         self.file.watch.check_data_version()
         answers = self._run(draft, items, forced)
+        self.before_commit()
         self._committing = True
         self._commit(draft)
         return answers

@@ -149,3 +149,34 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
     assert grouped.rows("SELECT a FROM t") == [(1,), (-1,), (2,)] * (steps + 1)
     assert steps > 50
     assert tables(grouped.path) == tables(single.path)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_any_group_that_runs_out_of_time_leaves_no_trace(make_replica, monkeypatch, seed):
+    chance = random.Random(seed)
+    single, grouped, log, interrupted = make_replica(TABLE), make_replica(TABLE), random_log(chance), 0
+
+    def is_over(limit):
+        limit._over |= chance.random() < 0.01
+        return limit._over
+
+    monkeypatch.setattr("django_raftsqlite.sqlite.replay.machine._BATCH_STEPS", 1)
+    monkeypatch.setattr(TimeLimit, "_is_over", is_over)
+    while log:
+        try:
+            with grouped.machine.batch():
+                steps = [step(grouped.machine, data) for data in log[:2]]
+        except (apsw.InterruptError, NodeFault, NotBatchable, TransactionLost) as error:
+            interrupted += "interrupted" in str(error)
+            steps = [step(grouped.machine, log[0])]
+        assert steps == [step(single.machine, log.pop(0)) for _ in steps]
+    assert tables(grouped.path) == tables(single.path)
+    assert interrupted > 20
+
+
+def test_a_long_entry_does_not_withhold_the_earlier_ones_of_its_group(make_replica):
+    replica = make_replica(TABLE)
+    endless = "INSERT INTO t(a) WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
+    with pytest.raises(NodeFault, match="interrupted"), replica.machine.batch():
+        for sql in ("INSERT INTO t(a) VALUES (1)", endless):
+            step(replica.machine, encoded(replica.next(sql)))

@@ -1,0 +1,54 @@
+"""Lets the members commit a long entry at about the same time.
+
+Once one member has committed an entry, current reads on all others wait for it. Safety does not depend on the delay.
+"""
+
+from __future__ import annotations
+
+import time
+
+from ...common.clock import monotonic
+from ...raft.driver import RaftDriver
+from ..apply.applier import Applier
+from ..cluster.member_reports import MemberReports
+from .visibility import Visibility
+
+LONG_SECONDS = 0.8
+"""The time by which the other members have reported that they are applying the same entry."""
+MAX_DELAY_SECONDS = 10.0
+POLL_SECONDS = 0.01
+
+
+class CommitPacing:
+    """The delay of a COMMIT while other voters still apply its entry, for at most as long as the entry took here.
+
+    The applying thread calls :meth:`wait`. Any thread may read ``prepared``, the last long entry that this node has
+    executed up to its COMMIT.
+    """
+
+    def __init__(self, driver: RaftDriver, applier: Applier, reports: MemberReports, visibility: Visibility) -> None:
+        self._driver = driver
+        self._applier = applier
+        self._reports = reports
+        self._visibility = visibility
+        self.prepared = 0
+
+    def wait(self) -> None:
+        """Return when the entry that is being applied should be committed."""
+        entry = self._applier.applying()
+        if entry is None or entry.seconds < LONG_SECONDS or not self._driver.view.members.read_lease_ms:
+            return
+        self.prepared = entry.index
+        self._driver.call(self._reports.announce)
+        deadline = monotonic() + min(entry.seconds, MAX_DELAY_SECONDS)
+        while monotonic() < deadline and not self._applier.closing and self._spares_reads(entry.index):
+            time.sleep(POLL_SECONDS)
+
+    def _spares_reads(self, index: int) -> bool:
+        """Return whether some voter is still executing the entry, and its reads can pass that entry meanwhile."""
+        voters = self._driver.view.members.voters
+        return self._visibility.may_pass(index) and any(
+            (report.get("applying") or {}).get("index") == index != report.get("prepared")
+            for peer, report in self._reports.recent().items()
+            if peer in voters
+        )
