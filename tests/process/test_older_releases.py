@@ -19,7 +19,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
-from tests.fixtures.make import PEERS, SECRET, TABLES, WITH_FUNCTION
+from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_FUNCTION
 from tests.support.archives import extract_all
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
@@ -253,6 +253,16 @@ def test_an_archive_with_kept_ids_and_postgresqls_functions_is_restored(unpack: 
     last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
     assert json.loads(run_site(PRESENT, folder, [restore], [books])[-1]) == expected
+
+
+def test_stored_inverted_indexes_serve_and_are_restored_from_the_archive(unpack, monkeypatch) -> None:
+    monkeypatch.setenv("RAFTSQLITE_DEFAULT", AS_POSTGRESQL)
+    folder = unpack("format8", "inverted")
+    search = ["shell", "-c", "from tests.fixtures.articles import search; print(search())"]
+    last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
+    for commands in ([search], [restore, search]):
+        assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == EXPECTED["format8"]["inverted"]
 
 
 def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
