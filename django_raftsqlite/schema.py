@@ -16,7 +16,7 @@ from .migrating.advice import advice_for
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 from .migrating.sequences import with_sequences
-from .migrating.undeclared import Undeclared, replacing_kept
+from .migrating.undeclared import Undeclared, replacing_kept, without_parts
 from .postgresql.inverted.editor import InvertedIndexEditor
 
 __all__ = ["DatabaseSchemaEditor"]
@@ -146,7 +146,11 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
         with self.one_transaction(), ExitStack() as stack:
             if not self.collect_sql:
                 altered = alter_fields or []
-                stack.enter_context(Undeclared(self, model, [old for old, _ in altered]).across_rebuild(altered))
+                undeclared = Undeclared(self, model, [old for old, _ in altered])
+                leaving = [old.column for old, new in altered if old.column != new.column]
+                leaving += [delete_field.column] if delete_field else []
+                stack.enter_context(without_parts(self, undeclared.views(leaving)))
+                stack.enter_context(undeclared.across_rebuild(altered))
             self._change_counters(_COPY_COUNTER, model._meta.db_table)
             super()._remake_table(model, create_field, delete_field, alter_fields)  # type: ignore[misc]
 

@@ -32,6 +32,10 @@ SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
 WHERE (type = 'trigger' OR type = 'index' AND tbl_name = ? COLLATE NOCASE) AND sql NOT NULL
 AND name NOT GLOB '{PREFIX}*' ORDER BY rowid
 """
+_VIEWS_AND_TRIGGERS = f"""
+SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
+WHERE type IN ('view', 'trigger') AND name NOT GLOB '{PREFIX}*' ORDER BY type DESC, rowid
+"""
 _IS_KEPT = f"""
 SELECT 1 FROM sqlite_schema AS part JOIN sqlite_schema AS owner ON owner.name = part.tbl_name COLLATE NOCASE
 WHERE part.type = ? AND part.name = ? COLLATE NOCASE AND instr(part.sql || owner.sql, '{KEPT}')
@@ -41,7 +45,7 @@ _BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" ON "
 
 
 class Part(NamedTuple):
-    """An index or a trigger. ``table`` is in lower case."""
+    """An index, a trigger or a view. ``table`` is in lower case."""
 
     kind: str
     name: str
@@ -65,9 +69,7 @@ class Undeclared:
     @contextmanager
     def across_rebuild(self, altered: Sequence[tuple[Any, Any]]) -> Iterator[None]:
         """Create the indexes and triggers again after the block, if the editor keeps them. Name all the rest."""
-        editor, parts = self._editor, []
-        columns = editor.look_up("SELECT lower(name) FROM pragma_table_xinfo(?)", self._table)
-        lost = [name for (name,) in columns if name not in self._columns]
+        editor, parts, lost = self._editor, [], self._undeclared_columns()
         dropped = [("column", name) for name in lost]
         dropped += (("constraint", name) for name in self.constraints() if name not in self._declared)
         if editor.keeps_undeclared:
@@ -77,7 +79,7 @@ class Undeclared:
             parts = [part for part in parts if (part.kind, part.name) not in dropped]
         else:
             dropped += ((part.kind, part.name) for part in self.parts() if part.table == self._table)
-        with without_triggers(editor, [part for part in parts if part.table != self._table]):
+        with without_parts(editor, [part for part in parts if part.table != self._table]):
             yield  # SQLite renames no table while a trigger names a missing one
         present = {(part.kind, part.name) for part in parts_of(editor, self._table)}
         for part in parts:
@@ -86,6 +88,29 @@ class Undeclared:
         self.name_as_kept(parts)
         for kind, name in dropped:
             self._warn(kind, name, "because the table was rebuilt, and its model does not declare it")
+
+    def views(self, leaving: Collection[str]) -> list[Part]:
+        """Return the views and their triggers, if a rebuild must remove them for a moment.
+
+        If one of them may need a column that is ``leaving``, all stay, and SQLite refuses the rebuild by its name.
+        """
+        parts = [*map(Part._make, self._editor.look_up(_VIEWS_AND_TRIGGERS))] if self._editor.keeps_undeclared else []
+        views: set[str] = set()
+        while more := {
+            folded(part.name)
+            for part in parts
+            if part.kind == "view" and folded(part.name) not in views and {self._table, *views} & set(names(part.sql))
+        }:
+            views |= more
+        parts = [part for part in parts if not views.isdisjoint(names(part.sql))]
+        if not parts or any(re.search(r"(?i)(SELECT|DISTINCT|[.,])\s*\*", part.sql) for part in parts):
+            return []  # the order of the columns may change
+        gone = {*(folded(strip_quotes(column)) for column in leaving), *self._undeclared_columns()}
+        return parts if all(gone.isdisjoint(names(part.sql)) for part in parts) else []
+
+    def _undeclared_columns(self) -> list[str]:
+        columns = self._editor.look_up("SELECT lower(name) FROM pragma_table_xinfo(?)", self._table)
+        return [name for (name,) in columns if name not in self._columns]
 
     def drop_users_of(self, columns: Collection[str]) -> None:
         """Drop and name the table's indexes and triggers that need one of these columns."""
@@ -142,14 +167,14 @@ def parts_of(editor: Any, table: str) -> list[Part]:
 
 
 @contextmanager
-def without_triggers(editor: Any, triggers: Sequence[Part]) -> Iterator[None]:
-    """Remove triggers until the block ends. The block is one transaction, so no other writer misses them."""
+def without_parts(editor: Any, parts: Sequence[Part]) -> Iterator[None]:
+    """Remove triggers or views until the block ends. The block is one transaction, so nobody else misses them."""
     with editor.one_transaction():
-        for trigger in triggers:
-            editor.execute(f"DROP TRIGGER {quoted(trigger.name)}", None)
+        for part in reversed(parts):
+            editor.execute(f"DROP {part.kind.upper()} {quoted(part.name)}", None)
         yield
-        for trigger in triggers:
-            editor.execute(trigger.sql, None)
+        for part in parts:
+            editor.execute(part.sql, None)
 
 
 def _ends(part: Part, old: Any, new: Any) -> bool:

@@ -19,7 +19,7 @@ from django.db import DataError, IntegrityError
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 from ..gateway.connections import serializable
-from ..migrating.undeclared import parts_of, without_triggers
+from ..migrating.undeclared import parts_of, without_parts
 from ..sqlite.text import folded, names, quoted
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
@@ -193,7 +193,7 @@ class Values:
         try:
             with (
                 serializable(self._connection),
-                without_triggers(editor, [each for each in triggers if virtual.isdisjoint(names(each.sql))]),
+                without_parts(editor, [each for each in triggers if virtual.isdisjoint(names(each.sql))]),
                 self._connection.cursor() as cursor,
             ):
                 cursor.executemany(update, [(new, rowid, old) for rowid, _, old, new in changes])

@@ -77,6 +77,22 @@ def test_an_index_and_a_trigger_outlive_a_change_which_fires_no_trigger(state: P
     assert_both_work()
 
 
+def test_views_outlive_a_rebuild_unless_they_need_a_column_that_goes(state: ProjectState) -> None:
+    sql('CREATE VIEW codes AS SELECT "code" FROM queries_row')
+    sql("CREATE VIEW last_code AS SELECT max(code) FROM codes")
+    sql("CREATE TRIGGER clear INSTEAD OF DELETE ON codes BEGIN DELETE FROM queries_row WHERE code = old.code; END")
+    try:
+        state = applied(state, WIDEN)
+        assert_both_work()
+        with pytest.raises(OperationalError, match="error in view"):
+            applied(state, ops.RemoveField("Row", "code"))
+        sql("DELETE FROM codes WHERE code = 'c'")
+        assert sql("SELECT * FROM last_code") == [("a",)]
+    finally:
+        sql("DROP VIEW last_code")
+        sql("DROP VIEW codes")
+
+
 def test_both_follow_a_renamed_column_and_are_named(state: ProjectState, caplog: pytest.LogCaptureFixture) -> None:
     applied(state, ops.AlterField("Row", "code", models.TextField(db_column="word")))
     assert_both_work("word")

@@ -182,6 +182,11 @@ def test_a_text_is_cast_as_on_postgresql(databases: Databases, field: str) -> No
         databases.same(partial(eval, f"Sale.objects.values_list({cast}).first()", NAMES))
 
 
+def test_a_cast_text_loses_the_sign_of_its_zero_as_the_manual_says(databases: Databases) -> None:
+    code = "Sale.objects.values_list(Cast(Case(When(n__gt=0, then=Value('-0.0'))), FloatField())).first()"
+    assert [repr(each.value) for each in databases.answers(partial(eval, code, NAMES))] == ["[-0.0]", "[0.0]"]
+
+
 def test_a_default_text_is_not_computed(databases: Databases) -> None:
     code = "Sale.objects.values(v=Coalesce(F('price') * 2, Value('1 2 add'), output_field=DecimalField()))"
     assert databases.same(partial(eval, code, NAMES)).text == "raises DataError"

@@ -91,6 +91,23 @@ def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                 del sys.modules[name]
 
 
+@once
+def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Site, monkeypatch: Any, capsys: Any) -> None:
+    site.manage("migrate", "--run-syncdb")
+    site.execute("INSERT INTO club_receipt (id, amount) VALUES (1, 0.665), (2, 0.675), (3, 5)")
+    monkeypatch.chdir(site.folder)
+    site.manage("raft", "backup", "backup.sqlite3")
+    site.execute("UPDATE club_receipt SET amount = round(amount + 1e-9, 2)")  # as 0.5.0 rounded
+    site.restart(on=True)
+    site.manage("raft", "restore", "backup.sqlite3", "--into", "before.sqlite3")
+    names = {"DATABASES": {"default": {}}, "Invoice": site.receipts.model}
+    exec(block("../CHANGELOG.md", 'DATABASES["before"]'), names)
+    with closing(ConnectionHandler(names["DATABASES"])["before"]) as before:
+        monkeypatch.setattr(connections._connections, "before", before, raising=False)
+        exec(block("../CHANGELOG.md", "amounts = ").replace('"tax"', '"amount"'), names)
+    assert capsys.readouterr().out == "1 0.66 0.67\n"
+
+
 def fill_without_the_setting(site: Site) -> None:
     site.manage("migrate", "--run-syncdb")
     site.members.create(name="Özil", card=1, balance=Decimal("0.10"), data={"b": 1.0, "a": "é"})

@@ -126,10 +126,8 @@ def _quick_number(node: Any, _compiler: Any, sql: Sql, target: Type) -> Sql | No
         fast = "CAST({0} AS INTEGER)"
         rare = f"{fast} || '' <> {{0}} OR {fast} NOT {within(target.bits)}"
     elif target.kind == "float":
-        fast, rare = (
-            f"replace({{0}}, '.', '') / ('1e' || {PLACES_IN})",
-            UNUSUAL_TEXT,
-        )  # this division rounds correctly
+        fast = f"replace({{0}}, '.', '') / ('1e' || {PLACES_IN})"  # this division rounds correctly
+        rare = UNUSUAL_TEXT
     else:
         return None
     name = INTEGER_NAMES.get(target.bits, target.kind)

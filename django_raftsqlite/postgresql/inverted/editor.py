@@ -26,14 +26,9 @@ class InvertedIndexEditor(DatabaseSchemaEditor):
         if not self.collect_sql:
             sql, self._has_executed = str(sql), True
             match [folded(token.name) for token in islice(tokens(sql), 6)]:
-                case ["alter", "table", table, "drop", "column", column] | [
-                    "alter",
-                    "table",
-                    table,
-                    "drop",
-                    column,
-                    *_,
-                ]:
+                case ["alter", "table", table, "drop", "column", column]:
+                    self._release(table, column)
+                case ["alter", "table", table, "drop", column, *_]:
                     self._release(table, column)
         super().execute(sql, params)
 

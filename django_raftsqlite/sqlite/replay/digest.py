@@ -198,7 +198,7 @@ class Recorder:
 
     def _check_during_statement(self) -> bool:
         if self._session is not None and self._limit is not None and self._session.memory_used < self._limit // 4:
-            self._check_after(self._steps * 2)
+            self._check_after(min(self._steps * 2, 2**30))  # APSW calls this as often as any other handler
         else:
             self.check_size()
         return False  # continue

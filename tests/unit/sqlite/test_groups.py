@@ -177,6 +177,6 @@ def test_any_group_that_runs_out_of_time_leaves_no_trace(make_replica, monkeypat
 def test_a_long_entry_does_not_withhold_the_earlier_ones_of_its_group(make_replica):
     replica = make_replica(TABLE)
     endless = "INSERT INTO t(a) WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
-    with pytest.raises(NodeFault, match="interrupted"), replica.machine.batch():
+    with pytest.raises(apsw.InterruptError), replica.machine.batch():
         for sql in ("INSERT INTO t(a) VALUES (1)", endless):
             step(replica.machine, encoded(replica.next(sql)))
