@@ -36,9 +36,9 @@ install: $(WITH)test,bench,lint,docs,package  ## What any of the tests and check
 demo: $(WITH)demo  ## Three nodes of the shop in testproject/, with data in it. Ctrl-C stops them.
 	$(BIN)/python testproject/manage.py runcluster --settings demo.settings --dir .raftsqlite/demo --run migrate --run "seed --admin admin"
 
-# One mark and its negation divide the tests; tests/conftest.py says which are slow. The other two marks have targets below.
+# One mark and its negation divide the tests; tests/conftest.py says which are slow. The other marks have targets below.
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
-ORDINARY := not slice and not azurite
+ORDINARY := not slice and not azurite and not soak
 
 test: $(WITH)test-quick  ## Most of the tests, in minutes, JOBS=4 files at a time; among them three real nodes that are killed.
 	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4)
@@ -169,6 +169,7 @@ soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (
 	$(BIN)/python -m tests.simulation.priorities --seeds $${RAFTSQLITE_SOAK_SEEDS:-200} --start $${RAFTSQLITE_SOAK_START:-100000}
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/queries/test_indexes.py tests/simulation/test_distances.py --timeout 1800
+	$(BIN)/python -m pytest tests/simulation tests/queries -m soak
 	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
 
 DJANGO ?= 6.1

@@ -19,6 +19,7 @@ introspection m2m_through_regress many_to_many multiple_database raw_query schem
 transactions update update_only_fields test_utils.tests.AssertNumQueriesUponConnectionTests
 cache.tests.CacheHandlerTest raftsuite.cache_tests.GroupCacheTests raftsuite.cache_tests.LastTests
 """
+FEW_LABELS = "basic bulk_create custom_pk delete get_or_create raw_query transaction_hooks transactions update"
 MORE_LABELS = "aggregation db_functions expressions lookup migrations model_fields queries"
 
 
@@ -26,8 +27,9 @@ RUNS = [
     pytest.param(way, django, LABELS, id=f"Django {django}, {way}", marks=() if quick else pytest.mark.slice)
     for django in ("5.2", "6.1")
     for way in (ONE_NODE, FOLLOWER, ATTACHED)
-    for quick in [(django == "5.2") != (way == ONE_NODE)]  # each way once, and each version
+    for quick in [(way, django) == (ONE_NODE, "6.1")]
 ]
+RUNS += [pytest.param(way, "5.2", FEW_LABELS, id=f"Django 5.2, writes, {way}") for way in (FOLLOWER, ATTACHED)]
 RUNS.append(pytest.param(ONE_NODE, "5.2", MORE_LABELS, id="Django 5.2, queries", marks=pytest.mark.slice))
 
 
@@ -39,7 +41,7 @@ def test_no_test_of_django_differs_from_the_built_in_backend(
     """What passes on django.db.backends.sqlite3 passes here, and what runs there runs here; on a follower every write
     goes through the network and the nodes' files are equal after each class of tests that commits."""
     report = _run_without_a_difference(way, django, labels, tmp_path)
-    assert report["ran"] > 800
+    assert report["ran"] > (300 if labels == FEW_LABELS else 800)
     assert bool(report["compared"]) == (way != ONE_NODE)
 
 
