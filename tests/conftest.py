@@ -14,6 +14,9 @@ from tests.support import clocks, deadlines, seeds
 
 QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
 """Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
+SOAK_ONLY = tuple(
+    f"tests/{line}" for line in Path(__file__).with_name("soak_only.txt").read_text().splitlines() if "::" in line
+)
 
 
 def pytest_configure() -> None:
@@ -45,6 +48,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if _is_slow(item.path):
             item.add_marker(pytest.mark.slow)
+        if item.nodeid.startswith(SOAK_ONLY):
+            item.add_marker(pytest.mark.soak)
         if deadlines.FACTOR != 1:
             own = item.get_closest_marker("timeout")
             seconds = own.args[0] if own else float(config.getini("timeout") if usual is None else usual)

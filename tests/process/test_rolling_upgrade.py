@@ -99,9 +99,7 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize(
-    ("registrar", "from_postgresql"), [(None, True), pytest.param(REGISTRAR, False, marks=pytest.mark.soak)]
-)
+@pytest.mark.parametrize(("registrar", "from_postgresql"), [(None, True), (REGISTRAR, False)])
 def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
     registrar: str | None, from_postgresql: bool, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
@@ -173,7 +171,7 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
 
 
-@pytest.mark.parametrize("release", [pytest.param(FIRST, marks=pytest.mark.soak), THIRD], ids=["0.1.0", "0.3.0"])
+@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["0.1.0", "0.3.0"])
 def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
     release: Path, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:

@@ -71,7 +71,6 @@ def test_a_directed_test_fails_without_its_protection(
     print(repr(failure.value)[:300])
 
 
-@pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_the_simulation_misses_each_protection_within_the_seeds_that_are_stated() -> None:
     found = simulate("--check", module="tests.simulation.ablate")

@@ -33,12 +33,8 @@ NAMED = re.compile(r"`(?:tests/)?([\w/]*test_[\w*]+(?:\.py)?)`")
 @cache
 def written() -> set[str]:
     """The names of all test functions."""
-    found: set[str] = set()
-    for path in TESTS.rglob("test_*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
-                found.add(node.name)
-    return found
+    definition = re.compile(r"^ *(?:async )?def (test_\w+)", re.MULTILINE)
+    return {name for path in TESTS.rglob("test_*.py") for name in definition.findall(path.read_text())}
 
 
 @pytest.mark.parametrize("page", ["consensus.md", "testing.md", "../tests/simulation/README.md"])

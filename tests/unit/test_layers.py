@@ -10,6 +10,7 @@ import ast
 import re
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -61,10 +62,15 @@ def below(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
             yield from below(child, types=types)
 
 
+@cache
+def import_statements(source: str, *, types: bool) -> list[ast.AST]:
+    return [node for node in below(ast.parse(source), types=types) if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def imported(path: Path, *, types: bool = True) -> Iterator[str]:
     """The absolute names of all that a file imports, wherever in it: modules, or what it takes from them."""
     package = (PACKAGE, *path.relative_to(ROOT).parts[:-1])
-    for node in below(ast.parse(path.read_text(encoding="utf-8")), types=types):
+    for node in import_statements(path.read_text(encoding="utf-8"), types=types):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

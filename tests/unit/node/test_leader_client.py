@@ -1102,8 +1102,8 @@ def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     for source in ("n1", "n3"):
-        cluster.reports["n2"].receive(source, {"applying": source})
-    assert cluster.reports["n2"].of_leader().get("applying") == "n1"
+        cluster.reports["n2"].receive(source, {"applying": {"statement": source}})
+    assert cluster.reports["n2"].of_leader().get("applying") == {"statement": "n1"}
     cluster.now += 2
     assert cluster.reports["n2"].of_leader().get("applying") is None
 

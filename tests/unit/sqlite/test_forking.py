@@ -24,8 +24,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Iterator[Path]:
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """A database whose writer this process has open."""
+    monkeypatch.setattr(forking, "_paths", set())  # or each child would open the thousands of earlier tests' files
     writer = open_writer(tmp_path / "db.sqlite3", (), applies=True)
     writer.execute("CREATE TABLE t(i integer PRIMARY KEY, text); CREATE INDEX t_text ON t(text)")
     writer.execute("INSERT INTO t VALUES (1, 'one')")
