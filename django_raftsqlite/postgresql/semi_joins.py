@@ -31,7 +31,7 @@ def with_semi_joins(where: Any, compiler: Any) -> Any:
     if not subqueries or compiler.query.select_for_update or compiler.query.get_external_cols():
         return where
     others = [each for each in conditions if _is_filter(each, compiler.query)]
-    terms = [term for each in subqueries if _is_plain(each) and (term := _term(each, compiler, others))]
+    terms: list[Any] = [term for each in subqueries if _is_plain(each) and (term := _term(each, compiler, others))]
     return WhereNode([*conditions, *terms]) if terms else where
 
 

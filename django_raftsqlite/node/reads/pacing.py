@@ -48,7 +48,7 @@ class CommitPacing:
         """Return whether some voter is still executing the entry, and its reads can pass that entry meanwhile."""
         voters = self._driver.view.members.voters
         return self._visibility.may_pass(index) and any(
-            (report.get("applying") or {}).get("index") == index != report.get("prepared")
+            entry.get("index") == index != report.get("prepared")
             for peer, report in self._reports.recent().items()
-            if peer in voters
+            if peer in voters and (entry := report.get("applying"))
         )
