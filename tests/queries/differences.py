@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 from unittest.mock import patch
 
-from django.core.exceptions import FieldError
+from django.core.exceptions import FieldError, ValidationError
 from django.db import DataError, IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection
 from django.db.models import Aggregate, CharField, FloatField, Func
 
@@ -67,7 +67,8 @@ class Difference:
     def fails_for_other_rows(self) -> bool:
         """Return whether the case is an update of no row, which without its filter fails on both databases."""
         found = re.fullmatch(r"Item\.objects\.filter\(.*\)(\.update\(.*\))", self.tree.code)
-        if found is None or self.seen.error is not None or self.seen.value["result"]:
+        counts = [each.value["result"] for each in (self.expected, self.seen) if found and each.error is None]
+        if counts != [0]:
             return False
         return all(isinstance(each.error, DataError) for each in self.answers(f"Item.objects{found[1]}"))
 
@@ -200,9 +201,14 @@ def _beyond_sqlite(difference: Difference) -> bool:
 @listed("Of equal decimals with different places")
 def _equal_decimals(difference: Difference) -> bool:
     merges = re.search(r"union\(|intersection\(|difference\(|distinct|values\(k=|M(ax|in)\(", difference.tree.code)
-    return bool(merges) and difference.differs_only(
-        lambda left, right: type(left) is type(right) is Decimal and left == right
-    )
+
+    def are_equal(left: Any, right: Any) -> bool:
+        if left == right and {type(left), type(right)} == {int, float} and "data" in difference.tree.code:
+            # Numbers in JSON count only if PostgreSQL has our spelling in another row.
+            return any(repr(right) in map(repr, expected.value or ()) for _, expected, _ in difference.parts)
+        return type(left) is type(right) is Decimal and left == right
+
+    return bool(merges) and difference.differs_only(are_equal)
 
 
 def _same_in_a_wider_type(left: Any, right: Any) -> bool:
@@ -221,6 +227,12 @@ def _slips(difference: Difference) -> bool:
         return True
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
         return difference.vanishes_with(patch.object(CharField, "cast_db_type", return_value="varchar"))
+    no_positions = re.sub(r"(Value\(\d+\))(?=\.(?:asc|desc)\()", r"Cast(\1, BigIntegerField())", code)
+    if no_positions != code and difference.answers(no_positions)[0] == difference.seen:
+        return True  # PostgreSQL takes a constant in ORDER BY for the position of a column
+    in_window = "Window(" in code and "id__in=[]" in code  # Django selects 0 in place of the whole window
+    if in_window and difference.answers(code.replace("id__in=[]", "id__in=[-1]"))[0] == difference.seen:
+        return True
     drops_a_part = re.search(r"Case\(|union\(", code) and re.search(r"id__in=\[\]|none\(\)", code)
     if drops_a_part and difference.differs_only(_same_in_a_wider_type):
         return True
@@ -266,9 +278,13 @@ def _order_of_evaluation(difference: Difference) -> bool:
         return True  # a constant query is parsed here before Django finds the case's other error
     if not any(isinstance(error, DataError) for error in errors):
         return False
-    if difference.seen.error is None and (
-        difference.fails_for_other_rows() or difference.on_postgresql(_written_joins()) == difference.seen
-    ):
+    if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do
+        with patch("django_raftsqlite.postgresql.compiler.assigned", lambda _field, value, _connection: value):
+            if isinstance(difference.answers(difference.tree.code)[1].error, ValidationError):
+                return True
+    if difference.seen.error is None and difference.on_postgresql(_written_joins()) == difference.seen:
+        return True
+    if (difference.seen.error is None or "id__in=[]" in difference.tree.code) and difference.fails_for_other_rows():
         return True
     if {type(error) for error in errors} == {DataError, IntegrityError} and difference.fails_both_ways():
         return True

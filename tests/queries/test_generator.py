@@ -56,6 +56,9 @@ WEEKDAY = "Item.objects.order_by('id').values_list(2 * ExtractWeekDay('day'))"
 WIDE_ID = "Item.objects.filter(parent__id__lt=3000000000).count()"
 OVERFLOW = "Item.objects.aggregate(x=Avg(Cast('id', FloatField()) * 1e200))"
 TOO_LONG = "Item.objects.bulk_update([Item(id=1, code='abcdefg')], ['code'])"
+POSITION = "Item.objects.order_by(Value(1).desc(), 'id').values_list('id')"
+EMPTY_WINDOW = "Item.objects.values_list(Window(Sum('number', filter=Q(id__in=[]))))[:1]"
+NO_ROW = "Item.objects.filter(id__in=[]).update(number=2**63)"
 
 
 def _kind(runner: Runner, code: str) -> str:
@@ -67,7 +70,7 @@ def test_a_listed_refusal_passes(runner: Runner) -> None:
     assert _kind(runner, "Item.objects.values_list(Extract('start', 'century'))") == REFUSED
 
 
-@pytest.mark.parametrize("code", [REJECTED, WEEKDAY, WIDE_ID, OVERFLOW, TOO_LONG])
+@pytest.mark.parametrize("code", [REJECTED, WEEKDAY, WIDE_ID, OVERFLOW, TOO_LONG, POSITION, EMPTY_WINDOW, NO_ROW])
 def test_a_listed_difference_passes(runner: Runner, code: str) -> None:
     assert _kind(runner, code) in RULES
 
@@ -80,6 +83,8 @@ def test_a_listed_difference_passes(runner: Runner, code: str) -> None:
         (REJECTED, OperationalError("user-defined function raised exception")),
         (WEEKDAY, [[99]]),
         (WIDE_ID, 99),
+        (POSITION, [[99]]),
+        (EMPTY_WINDOW, [[99]]),
         (OVERFLOW, {"x": 1e200}),
         (TOO_LONG.replace("abcdefg", "abc"), DataError("value too long")),
     ],
