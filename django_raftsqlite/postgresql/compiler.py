@@ -62,7 +62,8 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if type(node) is Col:
             return super().compile(node)  # by far the most frequent node
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
-            node = with_semi_joins(node, self) if self.is_executing else node
+            if self.is_executing and not isinstance(self, _Writing):
+                node = with_semi_joins(node, self)
             node = self.narrowed(with_index_terms(node, self))
         own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)
