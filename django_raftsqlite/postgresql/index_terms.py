@@ -6,6 +6,7 @@ SQLite uses a partial index only for a query that repeats the index's condition.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -66,6 +67,21 @@ def _without_modifiers(expression: Any) -> Any:
 def is_column(node: Any) -> bool:
     """Return whether a node is the column of a model's field. Libraries also make columns without a model."""
     return type(node) is Col and hasattr(node.target, "model")
+
+
+def connects(node: Any, *connectors: str) -> bool:
+    """Return whether a node joins conditions by one of these connectors, and is not negated."""
+    return type(node) is WhereNode and not node.negated and node.connector in connectors
+
+
+def conditions_of(node: Any, *connectors: str) -> Iterator[Any]:
+    """Yield the conditions that these connectors join at any depth, in their order."""
+    rest = [node]
+    while rest:
+        if connects(each := rest.pop(), *connectors):
+            rest += reversed(each.children)
+        else:
+            yield each
 
 
 def lead_an_index(columns: list[Any], where: Any) -> bool:

@@ -18,7 +18,7 @@ from ..gateway import Gateway
 from .expressions.rewriting import may_repeat
 from .expressions.sql import fill
 from .expressions.types import type_of
-from .index_terms import is_column, lead_an_index, with_index_terms
+from .index_terms import conditions_of, is_column, lead_an_index, with_index_terms
 from .probing import FEW_ROWS, Probe
 
 _MOST_ROWS: Final = 5000
@@ -26,19 +26,13 @@ _MOST_ROWS: Final = 5000
 
 def with_semi_joins(where: Any, compiler: Any) -> Any:
     """Return a WHERE clause with the added terms, or the same object if it gets none."""
-    conditions = _conjuncts(where)
+    conditions = list(conditions_of(where, AND))
     subqueries = [each.lhs.query for each in conditions if _is_exists(each)]
     if not subqueries or compiler.query.select_for_update or compiler.query.get_external_cols():
         return where
     others = [each for each in conditions if _is_filter(each, compiler.query)]
     terms: list[Any] = [term for each in subqueries if _is_plain(each) and (term := _term(each, compiler, others))]
     return WhereNode([*conditions, *terms]) if terms else where
-
-
-def _conjuncts(node: Any) -> list[Any]:
-    if type(node) is WhereNode and node.connector == AND and not node.negated:
-        return [each for child in node.children for each in _conjuncts(child)]
-    return [node]
 
 
 def _is_exists(node: Any) -> bool:
@@ -67,7 +61,7 @@ def _is_filter(node: Any, query: Any) -> bool:
 def _keys(query: Any, outer_query: Any) -> tuple[Any, Any] | None:
     """Return the inner and the outer column that a subquery equates, if an index finds the outer one."""
     outer_aliases = outer_query.alias_map.keys() - query.alias_map
-    for node in _conjuncts(query.where):
+    for node in conditions_of(query.where, AND):
         if isinstance(node, lookups.Exact) and is_column(inner := node.lhs) and is_column(outer := node.rhs):
             correlates = inner.alias in query.alias_map and outer.alias in outer_aliases and may_repeat(node)
             # Texts may have collations, and IN would take the other side's.
@@ -79,7 +73,7 @@ def _keys(query: Any, outer_query: Any) -> tuple[Any, Any] | None:
 
 def _term(query: Any, compiler: Any, others: list[Any]) -> ExtraWhere | None:
     """Return the term for a subquery, if it finds few rows, and the outer query's ``others`` do not."""
-    filters = [each for each in _conjuncts(query.where) if _is_filter(each, query)]
+    filters = [each for each in conditions_of(query.where, AND) if _is_filter(each, query)]
     if not filters or (keys := _keys(query, compiler.query)) is None:
         return None
     inner = query.get_compiler(connection=compiler.connection)

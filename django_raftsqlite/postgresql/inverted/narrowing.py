@@ -7,7 +7,6 @@ that the index is complete, and otherwise takes every row for a candidate.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
@@ -24,7 +23,7 @@ from ...gateway import Gateway, SQLiteConnection
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.text import quoted
 from ..expressions.sql import fill
-from ..index_terms import is_column
+from ..index_terms import conditions_of, connects, is_column
 from ..translations import Sql
 from . import catalog, upkeep
 from .catalog import ENTRIES, HAS_TRIGGERS, INDEXES, PENDING, Definition
@@ -64,30 +63,16 @@ class Narrowing(SQLCompiler):
     def narrowed(self, where: Any) -> Any:
         """Return the query's WHERE clause, or if it has searches, a copy in which they use their indexes."""
         if self.is_executing and 0 < len(_searches(where)) <= _MAX_SEARCHES:
-            return _with_candidates(where, [each for each in _conditions(where, AND) if not _searches(each)])
+            return _with_candidates(where, [each for each in conditions_of(where, AND) if not _searches(each)])
         return where
 
 
-def _joins(node: Any, *connectors: str) -> bool:
-    """Return whether a node is a plain AND or OR. Only there may a search be false instead of NULL."""
-    return type(node) is WhereNode and not node.negated and node.connector in connectors
-
-
-def _conditions(node: Any, *connectors: str) -> Iterator[Any]:
-    rest = [node]
-    while rest:
-        if _joins(each := rest.pop(), *connectors):
-            rest += each.children
-        else:
-            yield each
-
-
 def _searches(node: Any) -> list[Any]:
-    return [each for each in _conditions(node, AND, OR) if reader_of(each.__class__)]
+    return [each for each in conditions_of(node, AND, OR) if reader_of(each.__class__)]
 
 
 def _with_candidates(node: Any, required: list[Any]) -> Any:
-    if _joins(node, AND, OR):
+    if connects(node, AND, OR):  # only there may a search be false instead of NULL
         return WhereNode([_with_candidates(child, required) for child in node.children], node.connector)
     return _IndexedLookup(node, required) if reader_of(node.__class__) and not node.bilateral_transforms else node
 
