@@ -15,6 +15,8 @@ from django.db import NotSupportedError, ProgrammingError
 from django.db.models import Max, Min, Value
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col, Ref
+from django.db.models.fields.related_lookups import RelatedExact
+from django.db.models.lookups import Exact, IntegerFieldExact
 from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.where import WhereNode
 
@@ -59,8 +61,8 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         return getattr(self.query, "selects_exactly", False)
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col:
-            return super().compile(node)  # by far the most frequent node
+        if type(node) is Col or (type(node) is WhereNode and all(map(_is_plain_equality, node.children))):
+            return super().compile(node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
             if self.is_executing and not isinstance(self, _Writing):
                 node = with_semi_joins(node, self)
@@ -74,6 +76,11 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
             return found[0], _Parameters(found[1])
         return search.plain_call(node, self) or super().compile(node)
+
+
+def _is_plain_equality(node: Any) -> bool:
+    """Return whether a condition is of the most frequent kind, which needs no further term to use an index."""
+    return type(node) in {Exact, IntegerFieldExact, RelatedExact} and type(node.rhs) is not bool
 
 
 @contextmanager
@@ -133,6 +140,8 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
         return extra_select, *self.in_index_order(order_by, group_by)
 
     def compile(self, node: Any) -> Any:
+        if type(node) is Col:  # by far the most frequent node, and none of our compilers changes it
+            return super(plain_compiler.WithinLimits, self).compile(node)
         sql = super().compile(node)
         if self.extremes_from and isinstance(node, Min | Max):
             return fill("(SELECT {0} FROM {1})", sql, self.extremes_from)

@@ -12,6 +12,7 @@ from typing import Any
 import django.db
 from django.conf import settings
 from django.db.models import Field, JSONField, Value
+from django.db.models.expressions import Col
 from django.db.models.functions import Coalesce
 
 from .. import exceptions
@@ -118,6 +119,8 @@ class ContainerOperations:
         return computed(jsonb.canonical, super().adapt_json_value(value, encoder))  # type: ignore[misc]
 
     def get_db_converters(self, expression: Any) -> list[Any]:
+        if type(expression) is Col and type(declared_field(expression)).__module__ == Field.__module__:  # a scalar
+            return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
         field, connection = field_of(expression), self.connection
         if not is_array(field):
             if hasattr(expression, "base_field") and getattr(expression.base_field, "remote_field", None):
