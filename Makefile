@@ -43,8 +43,8 @@ ORDINARY := not slice and not azurite and not soak
 test: $(WITH)test-quick  ## Most of the tests, in minutes, JOBS=4 files at a time; among them three real nodes that are killed.
 	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4)
 
-test-slow: $(INSTALLED)  ## The others, except tests/soak_only.txt, JOBS=3 files at a time: real processes, the simulation, a choice of Django's own tests.
-	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),3) --durations 25
+test-slow: $(INSTALLED)  ## The others, except tests/soak_only.txt, JOBS=4 files at a time: real processes, the simulation, a choice of Django's own tests.
+	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4) --durations 25
 
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import gc
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import clocks, deadlines, seeds
+from tests.support import clocks, deadlines, fork_server, seeds
 
 QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
 """Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
 SOAK_ONLY = tuple(
     f"tests/{line}" for line in Path(__file__).with_name("soak_only.txt").read_text().splitlines() if "::" in line
 )
+LONGEST = {"test_pairs", "test_rolling_upgrade", "test_slice", "test_whole_stack"}
+"""These files start first, so that none of them runs alone at the end."""
+NEW_INTERPRETERS = {"test_first_steps", "test_fork", "test_other_systems", "test_start_up"}
+"""The slow tests of how a process starts, which must not use the fork server."""
 
 
 def pytest_configure() -> None:
@@ -43,7 +49,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the slow tests, and scale the time that each test may take."""
+    """Order the tests, mark the slow ones, and scale the time that each may take."""
+    items.sort(key=lambda item: item.path.stem not in LONGEST)
     usual = config.getoption("timeout")
     for item in items:
         if _is_slow(item.path):
@@ -60,6 +67,16 @@ def pytest_collection_finish() -> None:
     """Let later garbage collections skip the modules and tests. Each run of the simulation ends with one."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Let slow tests and their fixtures use the fork server, except in a soak and under coverage."""
+    may_fork = sys.platform == "linux" and not seeds.SOAK and "coverage" not in sys.modules
+    with pytest.MonkeyPatch.context() as patch:
+        if may_fork and item.get_closest_marker("slow") and item.path.stem not in NEW_INTERPRETERS:
+            patch.setattr(subprocess, "Popen", fork_server.Popen)
+        return (yield)
 
 
 @pytest.fixture(autouse=True)

@@ -151,6 +151,7 @@ def test_t2_a_well_formed_message_of_each_type_is_valid(message: dict[str, objec
 
 @given(data=st.data(), message=st.sampled_from(_GOOD))
 @settings(max_examples=200, deadline=None)
+@pytest.mark.slow
 def test_t2_whatever_the_wire_brings_is_validated_or_a_violation(
     data: st.DataObject, message: dict[str, object]
 ) -> None:

@@ -41,6 +41,7 @@ def no_parts_left(trio: Cluster) -> bool:
     return all(node.status()["parted"] == 0 for node in trio.open_nodes())
 
 
+@pytest.mark.slow
 def test_a_statement_larger_than_a_frame_is_applied_on_all_nodes(trio: Cluster) -> None:
     """Its rows come back as always, the nodes agree, and no part of it is left."""
     term = trio.nodes[0].status()["term"]

@@ -75,6 +75,7 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
     assert read(trio.nodes[other], "SELECT x FROM t") == [(1,), (9,)]
 
 
+@pytest.mark.slow
 def test_a_pattern_without_an_end_keeps_no_node_from_its_group(
     trio: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -152,6 +152,7 @@ def wild(folder: Path, seed: int) -> tuple[int, int]:
     return len(clusters), founders
 
 
+@pytest.mark.slow
 def test_whatever_nodes_are_told_there_is_one_group_at_most(tmp_path: Path) -> None:
     """The simulation looks as well: one leader in a term, and one entry at an index."""
     first = choose_seed() % 10**6

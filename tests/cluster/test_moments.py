@@ -115,6 +115,7 @@ def content(path: Path) -> list[tuple[Any, ...]]:
         connection.close()
 
 
+@pytest.mark.slow
 def test_twenty_moments_of_a_history_under_leader_changes(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """By index and by time: exactly what was there then, with the digest that the group had.
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .cluster import ROOT, TESTPROJECT, inspect_file, node_environment, wait_until
-from .starter import Started, Starter
+from .starter import Starter
 
 PAGE = ROOT / "docs" / "runbook.md"
 SETTINGS = "tests.process.runbook_settings"
@@ -115,7 +115,7 @@ class Machine:
         self.file = self.folder / "db.sqlite3"
         self.options: dict[str, Any] = {"node": address, "timeout": 20, **options}
         self.starter = starter
-        self.running: dict[str, Started] = {}
+        self.running: dict[str, subprocess.Popen] = {}
         self._backups = folder / "backups"
         self._records: list[Path] = []
         self._commands = 0

@@ -87,7 +87,7 @@ class Site:
         issue_certificate(folder, ["127.0.0.1"], 100, folder)
         names = {"certificate": "127.0.0.1.pem", "key": "127.0.0.1.key", "authority": "authority.pem"}
         self.tls = {option: str(folder / name) for option, name in names.items()}
-        self.starter = Starter([ROOT], "tests.process.machines_settings", folder)
+        self.starter = Starter([ROOT], "tests.process.machines_settings")
 
     def address(self, number):
         return f"127.0.0.1:{self.port + number}"

@@ -48,7 +48,7 @@ def crew(tmp_path: Path) -> Iterator[Crew]:
     (tmp_path / "srv").mkdir()
     package, application = next_version(tmp_path / "next"), next_code(tmp_path / "release")
     paths = [[], [package], [application, package]]
-    starters = [Starter([*path, ROOT, TESTPROJECT], SETTINGS, tmp_path) for path in paths]
+    starters = [Starter([*path, ROOT, TESTPROJECT], SETTINGS) for path in paths]
     made = Crew(Runbook(PAGE.read_text()), tmp_path, *starters)
     try:
         yield made

@@ -87,6 +87,7 @@ def test_a_long_chain_of_conditions_works_in_each_kind_of_statement() -> None:
         assert Stock.objects.filter(Q(*(Q(place=n) for n in MANY), _connector=Q.OR)).delete()[0] == len(MANY)
 
 
+@pytest.mark.slow
 def test_a_long_chain_of_xor_holds_for_an_odd_number_of_conditions() -> None:
     odd = Q(*(Q(number__gte=n) for n in range(1, 131)), _connector=Q.XOR)
     assert {each.pk for each in Part.objects.filter(odd)} == set(range(1, 131, 2))

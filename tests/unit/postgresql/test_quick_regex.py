@@ -42,6 +42,7 @@ def compare(local, draw):
         assert new == old, values
 
 
+@pytest.mark.slow
 def test_random_patterns_have_the_answers_of_the_first_version(local):
     draw = Random(choose_seed())
     for _ in range(100):

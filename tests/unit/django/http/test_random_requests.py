@@ -6,6 +6,8 @@ import json
 import random
 from typing import Any
 
+import pytest
+
 from tests.support.http_client import Client
 from tests.support.seeds import choose_seed
 
@@ -55,6 +57,7 @@ def text(chance: random.Random) -> str:
     return chance.choice([chance.choice(TEXTS), " ".join(words), f"{chance.choice(TEXTS)} {words[0]}"])
 
 
+@pytest.mark.slow
 def test_no_request_ends_in_an_internal_error(client: Client) -> None:
     seed = choose_seed()
     chance = random.Random(seed)
