@@ -63,10 +63,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(deadlines.scaled(seconds)), append=False)
 
 
+def pytest_collectstart() -> None:
+    """Collect no garbage while the tests are imported, which creates little of it."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Let later garbage collections skip the modules and tests. Each run of the simulation ends with one."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -165,7 +165,7 @@ def _run(words: list[str]) -> None:
             exec(program, vars(sys.modules["__main__"]))
         case _:
             sys.argv = words
-            runpy.run_path(words[0], run_name="__main__")
+            runpy.run_path(str(Path(words[0]).resolve()), run_name="__main__")
 
 
 def main() -> None:
