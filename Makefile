@@ -24,10 +24,10 @@ help:  ## This list.
 $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
-# pip would compile all modules, which takes minutes. Django is compiled here, and the others when they are imported.
+# pip would compile all modules, which takes minutes. Those that test hosts import from a read-only mount are compiled here.
 $(WITH)%: pyproject.toml constraints.txt | $(BIN)/pip
 	$(LOCKED) $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e ".[$*]"
-	$(BIN)/python -m compileall -q -j 0 $(VENV)/lib/python*/site-packages/django
+	$(BIN)/python -m compileall -q -j 0 django_raftsqlite $$(ls -d $(VENV)/lib/python*/site-packages/* | grep -E '/(django[a-z_]*|gunicorn|whitenoise)$$')
 	touch $@
 
 install: $(WITH)test,bench,lint,docs,package  ## What any of the tests and checks needs, in one run of pip.

@@ -20,7 +20,7 @@ from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
 from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_FUNCTION
-from tests.support.archives import extract_all
+from tests.support.archives import extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -66,7 +66,7 @@ class Node:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env={**os.environ, "PYTHONPATH": str(release)},
+            env={**os.environ, "PYTHONPATH": str(unpacked(release))},
         )
 
     def ready(self) -> Node:
@@ -215,7 +215,7 @@ def run_site(release: Path, folder: Path, commands: list[list[str]], questions: 
         text=True,
         check=False,
         cwd=folder,  # else the present release comes first
-        env={**os.environ, "PYTHONPATH": str(release)},
+        env={**os.environ, "PYTHONPATH": str(unpacked(release))},
     )
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
@@ -356,7 +356,7 @@ def status_of(release: Path, folder: Path) -> str:
         text=True,
         check=False,
         cwd=folder,  # else the present release comes first
-        env={**os.environ, "PYTHONPATH": str(release)},
+        env={**os.environ, "PYTHONPATH": str(unpacked(release))},
     )
     return done.stdout
 

@@ -203,7 +203,7 @@ class Machine:
         self.install(wheel)
 
     def install(self, *words: str | Path) -> None:
-        pip("--python", self._python, "install", "--no-index", *words)
+        pip("--python", self._python, "install", "--no-index", "--no-compile", *words)
 
     def configure(self, options: dict[str, Any]) -> None:
         """Add options to the settings, for the processes that start from now on."""

@@ -228,6 +228,7 @@ def _slips(difference: Difference) -> bool:
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
         return difference.vanishes_with(patch.object(CharField, "cast_db_type", return_value="varchar"))
     no_positions = re.sub(r"(Value\(\d+\))(?=\.(?:asc|desc)\()", r"Cast(\1, BigIntegerField())", code)
+    no_positions = re.sub(r"(Value\('[^']*'\))(?=\.(?:asc|desc)\()", r"Cast(\1, TextField())", no_positions)
     if no_positions != code and difference.answers(no_positions)[0] == difference.seen:
         return True  # PostgreSQL takes a constant in ORDER BY for the position of a column
     in_window = "Window(" in code and "id__in=[]" in code  # Django selects 0 in place of the whole window
@@ -276,6 +277,8 @@ def _order_of_evaluation(difference: Difference) -> bool:
     errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
     if isinstance(difference.expected.error, FieldError) and "syntax error in tsquery" in str(difference.seen.error):
         return True  # a constant query is parsed here before Django finds the case's other error
+    if "null character not permitted" in str(difference.expected.error):  # Chr(0), which is no DataError
+        return difference.seen.error is None and difference.answers("Item.objects.all()")[0] == difference.seen
     if not any(isinstance(error, DataError) for error in errors):
         return False
     if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do

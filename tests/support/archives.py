@@ -1,8 +1,12 @@
-"""Unpacking tar files on every supported version of Python."""
+"""Unpacking tar files and wheels."""
 
 from __future__ import annotations
 
+import atexit
+import shutil
 import tarfile
+import tempfile
+from functools import cache
 from pathlib import Path
 
 
@@ -10,3 +14,14 @@ def extract_all(archive: tarfile.TarFile, folder: Path | str) -> None:
     """Extract all files into a folder. Python has the filter for unsafe members only since 3.11.4."""
     archive.extraction_filter = getattr(tarfile, "data_filter", None)
     archive.extractall(folder)
+
+
+@cache
+def unpacked(release: Path) -> Path:
+    """Return a folder for PYTHONPATH with a release's code. From a wheel, each process would compile it again."""
+    if release.is_dir():
+        return release
+    folder = Path(tempfile.mkdtemp(prefix="raftsqlite-release-"))
+    atexit.register(shutil.rmtree, folder)
+    shutil.unpack_archive(release, folder, "zip")
+    return folder

@@ -40,7 +40,7 @@ _COMMAND = re.compile(
     r"(?:-m django |-m tests\.process\.|\S*manage\.py |-c .*django\.setup\(\))",
     re.DOTALL,
 )
-_READ_AT_START = re.compile("PYTHON(?!PATH|UNBUFFERED)|LD_|LC_|LANG|TMPDIR|SQLITE_")
+_READ_AT_START = re.compile("PYTHON(?!PATH|UNBUFFERED|DONTWRITEBYTECODE)|LD_|LC_|LANG|TMPDIR|SQLITE_")
 _UNSUPPORTED = ("executable", "preexec_fn", "pass_fds", "shell", "uid", "gid")
 _PR_SET_CHILD_SUBREAPER = 36
 _ENVIRONMENT = dict(os.environ)
@@ -141,6 +141,7 @@ def _prepare(request: dict[str, Any], descriptors: list[int]) -> None:
     os.environ.update(request["environment"])
     time.tzset()
     sys.orig_argv, sys.path[:0] = request["command"], request["path"]
+    sys.dont_write_bytecode = bool(os.environ.get("PYTHONDONTWRITEBYTECODE"))
     is_unbuffered = "-u" in request["flags"] or bool(os.environ.get("PYTHONUNBUFFERED"))
     for number, name in enumerate(["stdin", "stdout", "stderr"]):
         os.dup2(descriptors[number], number)
