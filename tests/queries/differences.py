@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 from unittest.mock import patch
 
-from django.core.exceptions import FieldError, ValidationError
+from django.core.exceptions import FieldError, ObjectDoesNotExist, ValidationError
 from django.db import DataError, IntegrityError, NotSupportedError, OperationalError, ProgrammingError, connection
 from django.db.models import Aggregate, CharField, FloatField, Func
 
@@ -118,17 +118,25 @@ REFUSALS = {
 """For a pattern in the message of a refusal, its words under "What is refused" in docs/postgresql.md."""
 
 _REJECTED_BY_SQLITE = re.compile(r"misuse of (aggregate|window function)")
+_NO_CHARACTER = re.compile("null character not permitted|requested character|is not the number of a character")
 
 
 def is_listed_refusal(error: Exception | None) -> bool:
     return isinstance(error, NotSupportedError) and any(re.search(each, str(error)) for each in REFUSALS)
 
 
+def _is_bad_value(error: Exception | None) -> bool:
+    """Return whether an error refuses a value. For Chr, both databases raise OperationalError."""
+    if isinstance(error, OperationalError):
+        return bool(_NO_CHARACTER.search(str(error)))
+    return isinstance(error, DataError)
+
+
 def _is_crash(error: Exception | None) -> bool:
     """Return whether an error is an accident, such as a Python exception or malformed SQL."""
     if isinstance(error, OperationalError):
-        return not _REJECTED_BY_SQLITE.search(str(error))
-    return not isinstance(error, DataError | IntegrityError | NotSupportedError | None)
+        return not (_REJECTED_BY_SQLITE.search(str(error)) or _is_bad_value(error))
+    return not isinstance(error, DataError | IntegrityError | NotSupportedError | ObjectDoesNotExist | None)
 
 
 def listed_kind(difference: Difference) -> str | None:
@@ -228,7 +236,6 @@ def _slips(difference: Difference) -> bool:
     if "bulk_update(" in code and "value too long" in str(difference.seen.error):
         return difference.vanishes_with(patch.object(CharField, "cast_db_type", return_value="varchar"))
     no_positions = re.sub(r"(Value\(\d+\))(?=\.(?:asc|desc)\()", r"Cast(\1, BigIntegerField())", code)
-    no_positions = re.sub(r"(Value\('[^']*'\))(?=\.(?:asc|desc)\()", r"Cast(\1, TextField())", no_positions)
     if no_positions != code and difference.answers(no_positions)[0] == difference.seen:
         return True  # PostgreSQL takes a constant in ORDER BY for the position of a column
     in_window = "Window(" in code and "id__in=[]" in code  # Django selects 0 in place of the whole window
@@ -242,10 +249,13 @@ def _slips(difference: Difference) -> bool:
 
 
 def _has_close_floats(difference: Difference) -> bool:
+    def is_long_or_negative_zero(value: Decimal) -> bool:
+        return len(str(value)) > 25 or str(value) == "-0"
+
     def close(left: Any, right: Any) -> bool:
         if type(left) is type(right) is timedelta and re.search(r"Avg\(|[*/] ", difference.tree.code):
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
-        if type(left) is type(right) is Decimal and Decimal(float(left)) == left and len(str(left)) > 25:
+        if type(left) is type(right) is Decimal and Decimal(float(left)) == left and is_long_or_negative_zero(left):
             left, right = float(left), float(right)  # Django has made a Decimal of a float
         # A variance subtracts large sums, which magnifies their last digits.
         tolerance = 1e-9 if re.search(r"StdDev\(|Variance\(", difference.tree.code) else 1e-13
@@ -277,9 +287,7 @@ def _order_of_evaluation(difference: Difference) -> bool:
     errors = [answer.error for answer in (difference.expected, difference.seen) if answer.error]
     if isinstance(difference.expected.error, FieldError) and "syntax error in tsquery" in str(difference.seen.error):
         return True  # a constant query is parsed here before Django finds the case's other error
-    if "null character not permitted" in str(difference.expected.error):  # Chr(0), which is no DataError
-        return difference.seen.error is None and difference.answers("Item.objects.all()")[0] == difference.seen
-    if not any(isinstance(error, DataError) for error in errors):
+    if not any(map(_is_bad_value, errors)):
         return False
     if isinstance(difference.expected.error, ValidationError):  # Django may reject a later row than we do
         with patch("django_raftsqlite.postgresql.compiler.assigned", lambda _field, value, _connection: value):
@@ -306,7 +314,4 @@ def _order_of_evaluation(difference: Difference) -> bool:
     )
     if difference.expected.error is None and not any(word in difference.tree.code for word in planned):
         return False
-    return any(
-        isinstance(expected.error, DataError) and isinstance(seen.error, DataError)
-        for _, expected, seen in difference.parts
-    )
+    return any(_is_bad_value(expected.error) and _is_bad_value(seen.error) for _, expected, seen in difference.parts)
