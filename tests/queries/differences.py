@@ -110,7 +110,7 @@ REFUSALS = {
     ),
     "a part or the text of a computed duration": "The parts or the text of a summed or scaled duration",
     "a cast from text to duration": "a cast from text to a duration",
-    "the operator (&|[|]|#|<<|>>) on decimals": "A bitwise operator on a decimal",
+    "the operator (&|[|]|#|<<|>>) on (decimals|floats)": "A bitwise operator on a decimal or float",
     "cannot have a collating element": "collating elements",
     "cannot have this form: look-behind requires fixed-width": "a lookbehind of varying length",
     "cannot have a back reference while it ignores case": "a back reference that ignores case",

@@ -77,6 +77,16 @@ def test_a_constant_of_many_digits_differs_from_its_nearest_stored_value(databas
     assert databases.same(answers, Entry).value == [1, 0, 0, 0, 1, 0, 0, 0, 1]
 
 
+@pytest.mark.parametrize("constant", [1, 100])
+def test_a_constant_in_the_order_of_a_summed_subquery_names_no_column(databases: Databases, constant: int) -> None:
+    def answer() -> Any:
+        found = rows(price=[D(5), D(3)], n=[2, 1])
+        first = Subquery(found.order_by(Value(constant).asc(), "id").values("n")[:1])
+        return found.aggregate(s=Sum("price", filter=models.Q(n=first)))["s"]
+
+    assert here(databases, answer).value == 5
+
+
 def test_the_applications_decimal_context_changes_no_result(databases: Databases) -> None:
     def answers() -> Any:
         with localcontext(prec=2, rounding="ROUND_FLOOR"):

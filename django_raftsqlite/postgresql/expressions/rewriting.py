@@ -165,9 +165,11 @@ def with_literals(part: Sql) -> Sql:
     """Write integers and plain words into the SQL. SQLite computes equal aggregates once if they lack parameters."""
     sql, params = part
     spellings, remaining = [], []
+    # In a subquery's ORDER BY or GROUP BY, a bare integer would name a column.
+    integer = "({} + 0)" if " BY " in sql.partition("SELECT ")[2] else "({})"
     for value in params:
         if isinstance(value, int) and abs(value) < 2**63:
-            spellings.append(f"({int(value)})")
+            spellings.append(integer.format(int(value)))
         elif type(value) is str and _PLAIN_TEXT.fullmatch(value):
             spellings.append(f"'{value}'")
         else:
