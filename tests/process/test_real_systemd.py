@@ -29,11 +29,11 @@ pytestmark = [
 
 
 class DebianSite(Site):
-    version = ""
+    version = " @ git+file://localhost/wheels/raftsqlite.git"
 
     def install(self) -> None:
         script = blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", "")
-        self.type(script.replace("[certs]", f"[certs]{self.version}"))
+        self.type(script.replace(" @ git+URL", self.version))
 
     def fails(self, script: str, pattern: str) -> str:
         with pytest.raises(Failed, match=f"(?s){pattern}") as caught:
