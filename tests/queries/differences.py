@@ -184,6 +184,26 @@ def _aggregates_without_overflow() -> AbstractContextManager[Any]:
     return patch.object(Aggregate, "as_postgresql", as_postgresql, create=True)
 
 
+@contextmanager
+def _powers_of_postgresql_15() -> Iterator[None]:
+    with connection.cursor() as cursor:
+        cursor.execute("""
+            CREATE FUNCTION public.power(base numeric, exponent numeric) RETURNS numeric IMMUTABLE RETURN CASE
+                WHEN exponent <> round(exponent) THEN pg_catalog.power(base, exponent)
+                ELSE round(pg_catalog.power(round(base, 1000), exponent), greatest(16, scale(base)))
+            END;
+            CREATE OPERATOR public.^ (FUNCTION = public.power, LEFTARG = numeric, RIGHTARG = numeric);
+            SET LOCAL search_path = public, pg_catalog
+        """)
+    yield
+
+
+@listed("Whole powers of decimals")
+def _places_of_powers(difference: Difference) -> bool:
+    has_power = "Power(" in difference.tree.code or " ** " in difference.tree.code
+    return has_power and difference.vanishes_with(_powers_of_postgresql_15())
+
+
 @listed("Queries that PostgreSQL rejects")
 def _invalid_on_postgresql(difference: Difference) -> bool:
     """PostgreSQL finds no function, operator or cast for the types, or rejects the grouping or the frame."""

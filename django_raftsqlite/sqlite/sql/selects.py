@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
+from contextlib import closing
 from functools import lru_cache
 from itertools import islice
 from typing import Any, NamedTuple
@@ -146,11 +147,13 @@ def tables_read(connection: apsw.Connection, sql: str, parameters: Parameters) -
         operand = {"OpenRead": 3, "ReopenIdx": 3, "VOpen": 5}
         return {step[operand[step[1]]] for step in program if step[1] in operand}
 
-    found = opened(sql.lstrip("; \t\r\n"), parameters)
-    stored: Any = connection.execute(_ROOT_PAGES).fetchall()
-    virtual = any(isinstance(each, str) for each in found)
-    return {
-        folded(table)
-        for table, page in stored
-        if (page in found if page else virtual and found & opened(f"SELECT 1 FROM {quoted(table)}"))
-    }
+    # EXPLAIN does not notice that its schema is outdated. A running query loads the newest, and keeps it valid.
+    with closing(connection.execute("SELECT 1 FROM sqlite_schema")):
+        found = opened(sql.lstrip("; \t\r\n"), parameters)
+        stored: Any = connection.execute(_ROOT_PAGES).fetchall()
+        virtual = any(isinstance(each, str) for each in found)
+        return {
+            folded(table)
+            for table, page in stored
+            if (page in found if page else virtual and found & opened(f"SELECT 1 FROM {quoted(table)}"))
+        }

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 
+import apsw
 import pytest
 
 from django_raftsqlite import dbapi
@@ -20,6 +21,7 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.replay import row_locks, transactions
 from django_raftsqlite.sqlite.replay.locks import LockAction
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.selects import tables_read
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 
@@ -123,6 +125,14 @@ def test_a_select_always_sees_the_changes_of_earlier_turns(site, write, read, ex
     site.rows("CREATE VIEW offer AS SELECT n FROM item")
     site.rows("CREATE TABLE raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, n)")
     assert site.begin(write).execute(read).fetchall() == [(expected,)]
+
+
+def test_the_tables_of_a_select_are_found_after_another_connection_changed_the_schema(tmp_path):
+    name = str(tmp_path / "db.sqlite3")
+    with closing(apsw.Connection(name)) as reader, closing(apsw.Connection(name)) as migration:
+        reader.execute("CREATE TABLE item (n)")
+        migration.execute("CREATE TABLE new (n); DROP TABLE item; ALTER TABLE new RENAME TO item")
+        assert tables_read(reader, "SELECT n FROM item", None) == {"item"}
 
 
 @pytest.mark.parametrize("rest", ["offer", "item", f"keyless {FOR_UPDATE}"])
