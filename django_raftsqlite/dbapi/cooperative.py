@@ -192,7 +192,7 @@ class CooperativeTransaction(Transaction):
             # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
             if self._end_turn(session, self._pins() if session.base == self._script_base else Pins(), blocked):
                 assert self._claim is not None
-                self._claim.wait(self._row_deadline, self._timeout)
+                self._claim.wait(blocked, self._row_deadline, self._timeout)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)

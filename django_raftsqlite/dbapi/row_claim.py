@@ -9,10 +9,10 @@ from contextlib import suppress
 from ..common.clock import monotonic
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Ended, Node
+from ..node.api import Ended, Node, RowLocked
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.locks import LockAction
-from ..sqlite.replay.row_locks import claim_request, deadlock, describe, read_holders, waits_for
+from ..sqlite.replay.row_locks import CHANGED, claim_request, deadlock, describe, read_holders, waits_for
 from .errors import borrowed
 
 RENEW_SECONDS = 0.5
@@ -47,7 +47,7 @@ class RowClaim:
         if not released and self._thread is not threading.current_thread():
             self._thread.join(RELEASE_SECONDS)
 
-    def wait(self, deadline: float, timeout: float) -> None:
+    def wait(self, blocked: RowLocked, deadline: float, timeout: float) -> None:
         """Wait until the lock that the transaction has queued for is free, or until its record is gone.
 
         Raise TransactionConflict for the victim of a deadlock, and LeaseTimeout at the deadline. Raise Unavailable or
@@ -59,6 +59,8 @@ class RowClaim:
             with borrowed(self._node.readers) as reader:
                 holders = read_holders(reader)
             others = waits_for(holders, name)
+            if blocked.wanted.mode == CHANGED:  # The row may have lost the unique value before its next writer came.
+                others = [each for each in others if blocked.by.startswith(f"transaction {each} ")]
             if not others:
                 return
             if monotonic() - began >= DEADLOCK_SECONDS and (circle := deadlock(holders, name)):

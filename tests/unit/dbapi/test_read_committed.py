@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, nullcontext, suppress
 
@@ -667,3 +668,14 @@ def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(
         assert eventually(lambda: holders, "the write is adopted") == [{}]
     with pytest.raises(TransactionConflict):
         holder.commit()
+
+
+def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_writer(site, monkeypatch):
+    wakes = threading.Event()
+    monkeypatch.setattr("django_raftsqlite.dbapi.row_claim.RowClaim._next_entry", lambda *_: wakes.wait(scaled(5)))
+    renaming = site.begin("UPDATE item SET name = 'x' WHERE id = 1")
+    waiter = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('a')")
+    renaming.commit()
+    site.begin(FIRST)
+    wakes.set()
+    assert waiter.result().rowcount == 1
