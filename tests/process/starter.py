@@ -8,8 +8,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from .cluster import TESTPROJECT
-
 
 class Starter:
     """Starts processes that import from the folders in ``path``. Any thread may call start()."""
@@ -22,7 +20,8 @@ class Starter:
         self, words: Sequence[str], environment: Mapping[str, str], folder: Path, output: Path
     ) -> subprocess.Popen:
         """Run ``manage.py``, or the module that the first word names, and append its output to a file."""
-        program = [TESTPROJECT / "manage.py"] if words[0] == "manage" else ["-m", words[0]]
+        # Run as a script, manage.py would put its own folder before the chosen code.
+        program = ["-m", "django" if words[0] == "manage" else words[0]]
         with output.open("ab") as file:
             process = subprocess.Popen(
                 [sys.executable, *program, *words[1:]],
