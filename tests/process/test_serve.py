@@ -152,7 +152,8 @@ def test_a_reload_replaces_the_children_unless_the_new_code_cannot_share_the_nod
 
 
 def test_a_reload_fails_with_the_last_lines_of_a_new_child_that_dies_and_the_status_names_it(site: Site) -> None:
-    serve = site.raft("serve", "--", "sh", "-c", "cat broken >&2 && exit 7; echo up; exec sleep 600")
+    script = "[ -e broken ] && cat broken >&2 && exit 7; echo up; exec sleep 600"
+    serve = site.raft("serve", "--", "sh", "-c", script)
     serve.wait_for("^up")
     (site.folder / "broken").write_text("first line\nthe reason\n")
     reload = site.raft("serve", "--reload")
