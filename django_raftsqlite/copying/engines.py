@@ -190,11 +190,11 @@ class Postgresql:
             return list(cursor) if cursor.description else []
 
     def take_snapshot(self, tables: Sequence[str], say: Callable[[str], object]) -> list[str]:
+        self.run("ROLLBACK")  # a replica's replay may be waiting for this transaction to end
         doubts = []
         if self.run("SELECT pg_is_in_recovery()")[0][0]:
             self._wait_for_replay(say)
             doubts.append(f"{self.alias} is a replica. The copy lacks any rows that the replica had not received.")
-        self.run("ROLLBACK")
         self.run("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
         self._begin()
         # The first query takes the snapshot. A table that is truncated or rewritten after that would appear empty.

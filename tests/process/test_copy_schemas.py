@@ -168,20 +168,27 @@ def test_a_table_that_is_refilled_while_the_copy_begins_arrives_whole(site, data
     assert site("Refund.objects.get().text") == "new"
 
 
-def test_a_replica_is_named_and_refused_while_it_is_behind(site, server):
-    site(f"connections.settings['replica'] = {{**connections.settings['pg'], 'PORT': {server.standby_port}}}", "0")
+def test_a_replica_is_refused_while_it_is_behind_and_catches_up_while_the_copy_waits(site, server):
+    # At this level, an open transaction always stops the replay of a VACUUM. At read committed, it sometimes does.
+    options = {"options": r"-c default_transaction_isolation=repeatable\ read"}
+    replica = {"PORT": server.standby_port, "OPTIONS": options}
+    site(f"connections.settings['replica'] = connections.settings['pg'] | {replica}", "0")
     ((written,),) = pg(site, "SELECT pg_current_wal_lsn()")
     replayed = f"SELECT pg_last_wal_replay_lsn() >= '{written}'"
     wait_until("the replica has the tables", lambda: site(f"sql('replica', {replayed!r})")[0][0] or None)
     site("sql('replica', 'SELECT pg_wal_replay_pause()')")
     paused = "sql('replica', 'SELECT pg_get_wal_replay_pause_state()') == [('paused',)] or None"
     wait_until("the replica pauses", lambda: site(paused))
-    pg(site, "SET synchronous_commit = on; DELETE FROM arriving_refund")
+    pg(site, "DELETE FROM arriving_refund")
+    pg(site, "VACUUM arriving_refund")
+    pg(site, "SET synchronous_commit = on; INSERT INTO arriving_refund (text) VALUES ('late')")
     words = IN.replace("pg", "replica")
     impatient = "with mock.patch.object(engines, 'monotonic', side_effect=[0, 1e9]):"
     assert "replica that is behind" in site(f"{impatient} ended = raft({words.split()})", "ended[1]")
-    site("sql('replica', 'SELECT pg_wal_replay_resume()')")
-    assert "replica is a replica" in site.raft(words)
+    resume = "lambda _: sql('replica', 'SELECT pg_wal_replay_resume()')"
+    resuming = f"with mock.patch.object(engines, 'time', sleep={resume}):"
+    status, said = site(f"{resuming} ended = raft({words.split()})", "ended")
+    assert status == 0 and "waiting for the replica" in said and "replica is a replica" in said, said
     assert_equal(site)
 
 
