@@ -33,8 +33,17 @@ _BOUNDARIES: Final = {"m": r"\b(?=\w)", "M": r"\b(?!\w)", "y": r"\b", "Y": r"(?!
 _LETTERS, _SIGNS = 0x20000, 0xF0000
 """The starts of two large blocks, of ideographs and for private use. Python takes only the first for letters."""
 _MAX_SLACK: Final = 1000
+_FEW: Final = 3
+_IN_GAPS: Final = frozenset({".*", ".+", r"\W", r"\S", r"\D"})  # [\s\S]* is a gap too
 _COSTLY: Final = re.compile(r"\.[*+]|\\[mMyYwWSD]|\[:")
 """A gap, a word boundary or a large class. Without any, converting the text would cost more than it saves."""
+
+
+def _is_costly(pattern: str) -> bool:
+    found = _COSTLY.findall(pattern)
+    if pattern.startswith("^") and _IN_GAPS.isdisjoint(found):
+        return len(found) > _FEW  # the search reads only the start of the text
+    return bool(found)
 
 
 def _split(parts: list[str], separator: str) -> list[list[str]]:
@@ -137,7 +146,7 @@ class _Translator(regex.Translator):
 @lru_cache(maxsize=256)
 def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> regex.Prepared:
     """Do the same as :func:`.regex.prepared`."""
-    if not _COSTLY.search(pattern):
+    if not _is_costly(pattern):
         return regex.prepared(pattern, ignores_case, only_ascii)
     translator = _Translator(pattern, ignores_case=bool(ignores_case), highest=127 if only_ascii else regex.LAST)
     with suppress(DataError, re.error):

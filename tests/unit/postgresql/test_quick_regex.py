@@ -85,3 +85,9 @@ def test_a_missing_piece_ends_the_search_even_if_the_others_have_any_length(loca
 def test_a_timeout_names_the_pattern_as_it_was_written():
     with pytest.raises(TimeoutError, match=r"'\(a\+\)\+b'"):
         regex.matcher(quick_regex.prepared, 0.01)("a" * 60, "(a+)+b", 0)
+
+
+def test_a_simple_pattern_for_the_start_of_a_text_does_not_convert_the_whole_text():
+    assert quick_regex.prepared(r"^(anna|kai) \w+ 1", 1, only_ascii=False).symbol is None
+    for costly in (r"\w+@", "^a|.*b", r"^[\s\S]*a[\s\S]*b", "^" + r"\w" * 100):
+        assert quick_regex.prepared(costly, 1, only_ascii=False).symbol is not None
