@@ -5,9 +5,12 @@ from __future__ import annotations
 import logging
 import sys
 import sysconfig
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from traceback import walk_stack
+from types import FrameType
+from typing import Any
 
 from ...exceptions import OperationalError
 from ...node.api import Node
@@ -21,15 +24,28 @@ _FRAMEWORKS = sys.stdlib_module_names | {"django", "django_raftsqlite", "asgiref
 
 
 def caller() -> str:
-    """Return the file and line of the project's innermost call in this thread, or else those of a library's."""
+    """Return the file and line of the project's innermost call, or else those of a library's."""
     library = ""
-    for frame, line in walk_stack(sys._getframe()):
+    for frame, line in _calls():
         if str(frame.f_globals.get("__name__")).partition(".")[0] not in _FRAMEWORKS:
             place = f"{frame.f_code.co_filename}:{line}"
             if not _is_installed(frame.f_code.co_filename):
                 return place
             library = library or place
     return library or "a thread without the project's code"
+
+
+def _calls() -> Iterator[tuple[FrameType, int]]:
+    """Yield this thread's frames and lines, innermost first, and then those of the task that awaits this thread."""
+    yield from walk_stack(sys._getframe())
+    sync = sys.modules.get("asgiref.sync")  # this layer also runs without Django
+    task = sync and getattr(sync.SyncToAsync.threadlocal, "current_task", None)  # older releases do not record it
+    coroutine: Any = task and task.get_coro()
+    awaiting = []
+    while frame := getattr(coroutine, "cr_frame", None):
+        awaiting.append((frame, frame.f_lineno))
+        coroutine = coroutine.cr_await
+    yield from reversed(awaiting)
 
 
 @cache

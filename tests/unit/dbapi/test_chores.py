@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
 import apsw
 import pytest
+from asgiref.sync import sync_to_async
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import cooperative, executor, transaction
@@ -253,3 +256,16 @@ def test_a_long_statement_for_which_nobody_waits_logs_nothing(site, warnings):
     site.finish.set()
     chore.result()
     assert not warnings()
+
+
+def test_the_warning_names_the_line_that_awaits_a_write():
+    async def chore():
+        return await sync_to_async(warning.caller, thread_sensitive=False, executor=pool)()
+
+    async def view():
+        asyncio.get_running_loop().call_soon(awaiting.set)
+        return await chore()
+
+    awaiting = threading.Event()
+    with ThreadPoolExecutor(1, initializer=awaiting.wait, initargs=[scaled(10)]) as pool:
+        assert asyncio.run(view()) == f"{__file__}:{chore.__code__.co_firstlineno + 1}"
