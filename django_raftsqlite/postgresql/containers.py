@@ -74,8 +74,8 @@ def element_type(field: Any, connection: Any = None, *, limits: bool = True, cut
     field = element_field(field)
     found = type_of_field(field)
     if found.kind == "datetime":
-        zone = connection.timezone_name if connection else "UTC" if settings.USE_TZ else settings.TIME_ZONE
-        return f"datetime({zone})"
+        default_zone = "UTC" if settings.USE_TZ else settings.TIME_ZONE
+        return f"datetime({connection.timezone_name if connection else default_zone})"
     if limits and found.kind == "integer":
         return f"integer({found.bits})"
     if limits and found.kind == "numeric" and None not in (field.max_digits, field.decimal_places):

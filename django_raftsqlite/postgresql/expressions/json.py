@@ -115,9 +115,9 @@ def _paths(steps: list[Any]) -> list[Sql] | None:
         position = step if isinstance(step, int) else jsonb.index_of(step)
         if position is not None and abs(position) >= 2**31:
             return None
-        choices.append(
-            [*([] if position is None else [_index(position)]), *([_key(step)] if isinstance(step, str) else [])]
-        )
+        as_position = [] if position is None else [_index(position)]
+        as_key = [_key(step)] if isinstance(step, str) else []
+        choices.append(as_position + as_key)
     if sum(len(each) - 1 for each in choices) > 2:
         return None
     return [literal("$" + "".join(each)) for each in product(*choices)]

@@ -48,9 +48,3 @@ def ranges(name: str) -> tuple[tuple[int, int], ...]:
     The classes are alpha, digit, alnum, upper, lower, space and punct. Digits other than 0 to 9 count as alpha.
     """
     return _tables()[name]
-
-
-@cache
-def character_class(name: str) -> str:
-    """Return a class of :func:`ranges` as the text between the brackets of a regular expression."""
-    return "".join(f"\\U{first:08x}-\\U{last:08x}" for first, last in ranges(name))

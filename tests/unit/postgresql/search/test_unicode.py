@@ -24,4 +24,5 @@ def test_the_tables_are_postgresqls(oracle):
     )
     for name in CLASSES:
         (theirs,) = oracle.execute("SELECT regexp_replace(%s, %s, '', 'g')", [text, f"[^[:{name}:]]"]).fetchone()
-        assert re.sub(f"[^{unicode.character_class(name)}]", "", text) == theirs, name
+        runs = "".join(f"\\U{first:08x}-\\U{last:08x}" for first, last in unicode.ranges(name))
+        assert re.sub(f"[^{runs}]", "", text) == theirs, name
