@@ -96,6 +96,20 @@ def test_members_that_are_stuck_at_earlier_entries_do_not_prevent_an_abort(clust
     assert catch_up(cluster) == [*(machine.address for machine in late), "after"]
 
 
+def test_a_stuck_leader_sends_its_copy_although_another_member_needs_a_newer_one(cluster, monkeypatch):
+    """An election's entry does not reach the file, and a stuck leader can add no entry that does."""
+    leave_behind(cluster, cluster.third, "before")
+    cluster.first.hand_over()
+    cluster.let_pass(1.0)
+    assert cluster.leader() is cluster.second
+    cluster.second.dreads = True
+    cluster.faults.happen(Fault(0.0, "foreign", cluster.first.number))
+    cluster.wait(lambda: stuck_at(cluster.second), 5.0, "the leader is stuck")
+    monkeypatch.setattr(report, "COPY_AFTER_SECONDS", 1.0)
+    cluster.wait(cluster.settled, 30.0, "all members have applied the same")
+    assert [cluster.do(machine, names).result for machine in cluster.machines] == [["before"]] * 3
+
+
 def test_members_that_wait_after_crashes_at_an_earlier_entry_live_to_promise(cluster):
     cluster.poisons.add(Fault(0.0, "poison", cluster.first.number, amount=0.95), "deadly")
     assert cluster.do(cluster.first, insert("deadly for the others")).result == 1

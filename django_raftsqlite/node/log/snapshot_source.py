@@ -98,7 +98,8 @@ class SnapshotSource:
       committed an entry of its own term.
 
     A copy has the log index that is stored in the database file, which Raft's internal entries do not advance. If
-    that index is too low for a member, the leader proposes an ordinary entry just to advance the index.
+    that index is too low for a member, the leader proposes an ordinary entry just to advance the index. A stuck
+    leader cannot apply that entry, and so serves only the other members.
 
     Loop thread; ``worker`` does the slow work.
     """
@@ -177,12 +178,12 @@ class SnapshotSource:
         wanted = {peer: index for peer in wanting if (index := reports[peer].get("wants")) is not None}
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
-        # A member that requests an index which is not applied yet must not delay the other members.
-        applied = self._applier.applied.index
+        # A member that requests an index which no copy can have yet must not delay the other members.
+        newest = self._applier.applied.index if self._applier.stuck is None else self._applier.state.at
         due = [
             peer
             for peer in lacking
-            if now - self._receivers[peer].since >= OFFER_DELAY_SECONDS and wanted.get(peer, 0) <= applied
+            if now - self._receivers[peer].since >= OFFER_DELAY_SECONDS and wanted.get(peer, 0) <= newest
         ]
         copy = self._copy
         least = max([view.first_index, *(wanted[peer] for peer in due if peer in wanted)])
