@@ -66,6 +66,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
 ProcessNode(NodeConfig(name=pathlib.Path(sys.argv[1]), address="standalone", peers=("standalone",))).backend()
+print("hosting", flush=True)
 for _ in sys.stdin:
     files = []
     with contextlib.suppress(OSError):
@@ -83,6 +84,7 @@ def test_a_burst_of_writers_leaves_the_host_some_descriptors_and_is_served_in_th
     with ExitStack() as stack:
         host = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         stack.callback(host.kill)
+        assert host.stdout.readline() == b"hosting\n"
         guest = stack.enter_context(attached(config))
         write(guest, "CREATE TABLE t (x)", timeout=60.0)
         pool = stack.enter_context(ThreadPoolExecutor(80))
@@ -109,10 +111,12 @@ def test_a_burst_of_writers_leaves_the_host_some_descriptors_and_is_served_in_th
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
 def test_a_host_at_its_limit_of_memory_refuses_processes_instead_of_hanging(tmp_path):
     config = NodeConfig(name=tmp_path / "db.sqlite3", address="standalone", peers=("standalone",))
+    command = [sys.executable, "-c", HOST, config.name]
     with ExitStack() as stack:
-        host = stack.enter_context(subprocess.Popen([sys.executable, "-c", HOST, config.name], stdin=subprocess.PIPE))
+        host = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         stack.callback(host.kill)
-        eventually(lambda: attach_node(config), "the host runs").close()  # its thread leaves a stack for reuse
+        assert host.stdout.readline() == b"hosting\n"  # the socket opens earlier, while the start can still fail
+        attach_node(config).close()  # its thread leaves a stack for reuse
         limits = resource.getrlimit(resource.RLIMIT_AS)
         resource.prlimit(host.pid, resource.RLIMIT_AS, (1, limits[1]))
         with pytest.raises(HostLost, match=r"threads or memory|has ended"):  # even the explanation needs memory
