@@ -199,7 +199,7 @@ def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
     for reason in (status.get("differs") or {}).values():
         yield Finding(str(reason), grave=True)
     if not has_leader(status):
-        yield Finding("No leader is reachable, so this node cannot write.", grave=True)
+        yield Finding("No leader is reachable, so writes and current reads fail.", grave=True)
     elif not status.get("ready"):
         yield Finding("This node has not caught up with its cluster yet.")
 

@@ -334,7 +334,9 @@ def test_all_is_not_well_while_another_group_is_not() -> None:
     verdict = judge({"default": status(), "other": status(leader=None)}, NOW)
     shown = picture("default", status(), [], NOW, verdict)
     assert shown.summary.startswith("Something is not working: in default, 10.0.0.1:7100 leads")
-    assert [each.text for each in shown.warnings] == ["In other: No leader is reachable, so this node cannot write."]
+    assert [each.text for each in shown.warnings] == [
+        "In other: No leader is reachable, so writes and current reads fail."
+    ]
 
 
 def test_only_a_cache_needs_no_backup() -> None:
