@@ -173,6 +173,8 @@ class Parts:
         self.world = world
         self.name = name
 
+    stuck = None
+
     @property
     def applied(self) -> SimpleNamespace:
         return SimpleNamespace(index=self.world.index)
