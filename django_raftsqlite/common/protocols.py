@@ -9,7 +9,7 @@ cluster begins at version 1. A constant that only guards a message between membe
 that message can connect.
 """
 
-OLDEST, NEWEST = 1, 7
+OLDEST, NEWEST = 1, 8
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -85,3 +85,5 @@ INVERTED_INDEXES_SINCE = 7
 """A database may hold inverted indexes, whose tables and triggers take no part in row locks and footprints."""
 QUICK_REGEX_SINCE = 7
 """Writes may call the SQL function `pg2_regex`."""
+
+# Version 8

@@ -87,7 +87,7 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
 
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
-    (wheel,) = FIXTURES.glob("format7/*.whl")
+    (wheel,) = FIXTURES.glob("format8/*.whl")
     older = [project.start(node, "raft", "node", release=unpacked(wheel)) for node in cluster.nodes[1:]]
     cluster[0].start()
     project.add(f'migrations.RunSQL("{prices(2000)}")')  # so many that a default is not written into them

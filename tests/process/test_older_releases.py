@@ -32,7 +32,7 @@ FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
-(PREVIOUS,) = FIXTURES.glob("format7/*.whl")
+(PREVIOUS,) = FIXTURES.glob("format8/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 

@@ -22,7 +22,7 @@ from .upgraded_site import DEADLINE, Machine, pip
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
 THIRD = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format7/django_raftsqlite-0.5.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format8/django_raftsqlite-0.6.0-py3-none-any.whl"
 NEW_SETTINGS = {"reads": "current", "compatibility": "postgresql"}
 """The options that a site from PostgreSQL has from the start. The other site gets them with each upgrade."""
 REGISTRAR = "shop.sql.register"
@@ -136,7 +136,6 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
         if from_postgresql:
             plans = low.ask("GET", "/plans")
             assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
-            assert "by_tag" in low.run("raft", "status")  # the previous release left it empty
             low.run("raft", "compatibility")
             assert "by_tag" not in low.run("raft", "status")
             see_writes(acknowledged, machines)
