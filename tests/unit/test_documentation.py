@@ -58,7 +58,7 @@ def test_every_test_that_a_page_names_exists(page: str) -> None:
 PAGES = [
     path.relative_to(ROOT).as_posix()
     for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), TESTS / "simulation/README.md"]
-    if path.name not in {"CHANGELOG.md", "changelog.md"}
+    if path.name not in {"CHANGELOG.md", "CHANGELOG-old.md", "changelog.md"}
 ]
 OURS = ("benchmarks", "deploy", "django_raftsqlite", "docs", "testproject", "tests")
 OF_A_PROJECT = {"gunicorn.conf.py", "manage.py", "settings.py", "site1/settings.py", "urls.py"} | {
@@ -163,7 +163,7 @@ def anchors(path: Path) -> set[str]:
 
 def test_every_link_leads_to_a_file_and_a_heading_in_the_repository() -> None:
     broken = []
-    for page in [*PAGES, "CHANGELOG.md", "docs/changelog.md"]:
+    for page in [*PAGES, "CHANGELOG.md", "CHANGELOG-old.md", "docs/changelog.md"]:
         for file, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(ROOT / page)):
             target = ((ROOT / page).parent / file).resolve() if file else ROOT / page
             if not target.exists() or (anchor and anchor not in anchors(target)):
