@@ -76,6 +76,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     compatibility = "sqlite"
     """The database whose answers the ORM gives: ``"sqlite"`` or ``"postgresql"``."""
 
+    collation: str | None = None
+    """The locale by which the ORM sorts text, or None for the order of code points."""
+
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
@@ -86,6 +89,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         options = settings_dict.get("OPTIONS")
         if isinstance(options, Mapping) and options.get("compatibility") == "postgresql":
             self._answer_as_postgresql()
+            self.collation = options.get("collation")
         super().__init__(settings_dict, alias)
 
     def _answer_as_postgresql(self) -> None:

@@ -27,6 +27,7 @@ from .paths import read_mode, read_name
 from .purposes import holds_cache
 from .security import check_security, read_credentials
 from .sql import (
+    read_collation,
     read_compatibility,
     read_init_commands,
     read_isolation_level,
@@ -68,6 +69,7 @@ class Configuration:
     read_committed: bool = False
     compatibility: str = "sqlite"
     round_decimals: bool = False
+    collation: str | None = None
 
 
 def configure(
@@ -183,4 +185,5 @@ def _read_own(given: Given) -> Configuration:
         read_committed=read_committed,
         compatibility=compatibility,
         round_decimals=read_round_decimals(given),
+        collation=read_collation(given, compatibility),
     )

@@ -26,6 +26,7 @@ OPTIONS = (
     "timeout",
     "lease_timeout",
     "compatibility",
+    "collation",
     "round_decimals",
     "isolation_level",
     "transaction_mode",

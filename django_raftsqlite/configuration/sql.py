@@ -37,6 +37,21 @@ def read_compatibility(given: Given) -> str:
     return "sqlite"
 
 
+def read_collation(given: Given, compatibility: str) -> str | None:
+    """Return the locale by which text is sorted, or None for the order of code points."""
+    value = given.option("collation")
+    if value is None:
+        return None
+    if value != "en_US":
+        hint = 'Write "en_US", the only locale that is supported, or remove the option to sort by code points.'
+    elif compatibility != "postgresql":
+        hint = 'It needs OPTIONS["compatibility"] = "postgresql". Add that, or remove the option.'
+    else:
+        return "en_US"
+    given.problem("E007", "collation", f"is {value!r}.", hint)
+    return None
+
+
 def read_round_decimals(given: Given) -> bool:
     """Return whether a decimal with more digits than SQLite keeps is rounded, and not refused."""
     value = given.option("round_decimals")
