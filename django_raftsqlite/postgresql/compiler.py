@@ -35,6 +35,7 @@ from .grouping import GroupingByKeys, source_of_extremes
 from .index_terms import with_index_terms
 from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
+from .shortcuts import Shortcut
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
@@ -64,9 +65,9 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if type(node) is Col or (type(node) is WhereNode and all(map(_is_plain_equality, node.children))):
             return super().compile(node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
-            if self.is_executing and not isinstance(self, _Writing):
+            if self.is_executing and not isinstance(self, _Writing) and Shortcut.SEMI_JOINS.is_on:
                 node = with_semi_joins(node, self)
-            node = self.narrowed(with_index_terms(node, self))
+            node = self.narrowed(with_index_terms(node, self) if Shortcut.INDEX_TERMS.is_on else node)
         own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)
         if translations and not is_customized(node):
@@ -177,6 +178,8 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
             return None
         if self.query.distinct and types.type_of(node).places is None:
             return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
+        if not Shortcut.EXPRESSIONS.is_on:
+            return decimals.exact(node, self)
         if self.query.distinct or self.query.subquery:
             return quick_decimals.exact(node, self)
         return quick_decimals.for_result(node, self)

@@ -15,6 +15,7 @@ from .expressions.by_value import sortable
 from .expressions.sql import call, fill, is_condition, ordinary
 from .grouping import has_real_key, key_columns, rows_and_condition
 from .index_terms import is_column, lead_an_index
+from .shortcuts import Shortcut
 from .translations import Sql
 
 
@@ -70,7 +71,9 @@ def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], st
     outer = [(value, direction) for value, direction in ordering if value in keys]
     columns += [(None, value, f"group {place}") for place, (value, _) in enumerate(outer)]
     order_of_groups = [f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer)]
-    if _can_look_up_groups(compiler, [nodes[keys.index(value)] for value, _ in outer], within):
+    if Shortcut.DISTINCT.is_on and _can_look_up_groups(
+        compiler, [nodes[keys.index(value)] for value, _ in outer], within
+    ):
         _keep_first_rows(compiler, [sql for (sql, _), _ in outer], order_of_groups, within)
     return columns, ", ".join(order_of_groups)
 

@@ -15,6 +15,7 @@ from ..sqlite.text import has_keyword
 from .expressions.sql import fill
 from .expressions.types import type_of
 from .index_terms import is_column, lead_an_index
+from .shortcuts import Shortcut
 from .translations import Sql, writes_own_sql
 
 _PURE = (
@@ -124,7 +125,7 @@ class GroupingByKeys:
         is_sorted_by_row = all(is_column(each) and each.alias == self._keys[0].alias for each in columns)
         if not is_sorted_by_row or not lead_an_index(columns[:1], self.where):
             return order_by, group_by
-        if any(each.target.null for each in columns):  # GROUP BY cannot put NULL last
+        if any(each.target.null for each in columns) or not Shortcut.GROUPING.is_on:  # GROUP BY cannot put NULL last
             return order_by, group_by
         missing = [key for key in self._keys if key.target not in {each.target for each in columns}]
         added = [models.OrderBy(key, descending=order_by[-1][0].descending) for key in missing]
@@ -151,5 +152,5 @@ def source_of_extremes(compiler: Any) -> Sql | None:
             return None
         if column.alias not in query.alias_map:  # of an outer query
             return None
-    found = rows_and_condition(compiler)
+    found = rows_and_condition(compiler) if Shortcut.GROUPING.is_on else None
     return found and fill("{0} WHERE {1}", *found)

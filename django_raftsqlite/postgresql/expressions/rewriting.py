@@ -18,6 +18,7 @@ from django.db import NotSupportedError, models
 from django.db.models.expressions import Col, Ref
 from django.utils import timezone
 
+from ..shortcuts import Shortcut
 from ..translations import Sql, Translation, is_customized
 from .sql import Rewritten, Writer, fill, ordinary
 
@@ -32,7 +33,7 @@ def may_rewrite(compiler: Any) -> bool:
     """Return whether a compiler writes a statement that reads rows, and not a part of a schema."""
     query = compiler.query
     reads_rows = query.alias_cols and (query.alias_map or hasattr(query, "inner_query"))
-    return bool(reads_rows) and not getattr(compiler, "writes_stored_sql", False)
+    return bool(reads_rows) and not getattr(compiler, "writes_stored_sql", False) and Shortcut.EXPRESSIONS.is_on
 
 
 def rewritten(node: Any, compiler: Any, quick: Translation, stored: Writer = ordinary) -> Sql | None:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from django.core.exceptions import EmptyResultSet
 from django.db import models
 
+from ..shortcuts import Shortcut
 from ..translations import Sql, is_customized
 from . import decimals
 from .decimals import exact, literal
@@ -214,7 +215,7 @@ def _from_totals(rows: Rows) -> Sql | None:
 
 
 def _exact(node: Any, compiler: Any) -> Sql:
-    rows = Rows.of(node, compiler, *_CLASSES)
+    rows = Rows.of(node, compiler, *_CLASSES) if Shortcut.EXPRESSIONS.is_on else None
     found: Sql = (rows and _from_totals(rows)) or rule_for(_IN_PYTHON, node)(node, compiler)
     return found
 

@@ -24,6 +24,7 @@ from ...sqlite.service_tables import INVERTED
 from ...sqlite.text import quoted
 from ..expressions.sql import fill
 from ..index_terms import conditions_of, connects, is_column
+from ..shortcuts import Shortcut
 from ..translations import Sql
 from . import catalog, upkeep
 from .catalog import ENTRIES, HAS_TRIGGERS, INDEXES, PENDING, Definition
@@ -62,7 +63,7 @@ class Narrowing(SQLCompiler):
 
     def narrowed(self, where: Any) -> Any:
         """Return the query's WHERE clause, or if it has searches, a copy in which they use their indexes."""
-        if self.is_executing and 0 < len(_searches(where)) <= _MAX_SEARCHES:
+        if self.is_executing and 0 < len(_searches(where)) <= _MAX_SEARCHES and Shortcut.NARROWING.is_on:
             return _with_candidates(where, [each for each in conditions_of(where, AND) if not _searches(each)])
         return where
 

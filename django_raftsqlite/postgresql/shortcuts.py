@@ -1,0 +1,41 @@
+"""The shortcuts, each of which replaces a query's plain SQL by quicker SQL, and the switch that turns them off.
+
+``tests/queries`` compares each query with its plain form: the answers are equal, and the shortcuts cost at most three
+times as many of SQLite's steps, plus a constant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from enum import Enum, auto
+
+
+class Shortcut(Enum):
+    """A kind of quicker SQL. The comments name the modules that write it."""
+
+    EXPRESSIONS = auto()  # expressions.rewriting
+    INDEX_TERMS = auto()  # index_terms, expressions.days
+    SEMI_JOINS = auto()  # semi_joins
+    DISTINCT = auto()  # distinct
+    GROUPING = auto()  # grouping
+    NARROWING = auto()  # inverted.narrowing
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the compilers may take this shortcut."""
+        return self not in _off.get()
+
+
+_off: ContextVar[tuple[Shortcut, ...]] = ContextVar("shortcuts that are off", default=())
+
+
+@contextmanager
+def switched_off(*shortcuts: Shortcut) -> Iterator[None]:
+    """Compile the block's queries without these shortcuts, or without any if none is named."""
+    token = _off.set((*_off.get(), *(shortcuts or Shortcut)))
+    try:
+        yield
+    finally:
+        _off.reset(token)
