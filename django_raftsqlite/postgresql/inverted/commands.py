@@ -79,9 +79,10 @@ def _build(filer: Filer, look_up: catalog.LookUp, index: Index, progress: Progre
         while (filed := _retried(lambda: filer.step(index.definition))) is not None:
             advance(min(filed, left))
             left -= min(filed, left)
-            if not left and any(
-                each.serving for each in catalog.stored(look_up) if each.definition == index.definition
-            ):
+            stored = catalog.stored(look_up)
+            serving = next((each.serving for each in stored if each.definition == index.definition), None)
+            # Rows that were counted may be gone, so a finished walk ends the work too.
+            if serving and not (left and index.serving and serving.number == index.serving.number):
                 return
 
 

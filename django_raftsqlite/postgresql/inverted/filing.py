@@ -46,6 +46,8 @@ SELECT ?, value ->> 0, ? + key, json_array_length(value, '$[1]'), value -> 1 FRO
 _SETTLE: Final = f"""DELETE FROM {PENDING}
 WHERE id = ? AND pk IN (SELECT value ->> 0 FROM json_each(?2))
 AND (+pk, stamp) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?2))"""
+_CLEAR: Final = f"""DELETE FROM {PENDING}
+WHERE id = ?1 AND pk IN (SELECT pk FROM {PENDING} WHERE id = ?1 ORDER BY pk LIMIT ?2)"""
 _IS_DEAD: Final = f"NOT EXISTS (SELECT 1 FROM {INDEXES} WHERE number IN (serving ->> 0, building ->> 0))"
 _DEAD_NUMBER: Final = f"""WITH RECURSIVE numbers(number) AS (
     SELECT min(number) FROM {ENTRIES}
@@ -63,11 +65,15 @@ _dump: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encod
 
 @dataclass(frozen=True)
 class Step:
-    """The filing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next."""
+    """The filing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next.
+
+    A step that ``clears`` gives up all builds and all pending rows, before a walk.
+    """
 
     index: Index
     rows: int
     walks: bool
+    clears: bool = False
 
 
 def next_step(look_up: LookUp, index: Index, *, counts: bool) -> Step | None:
@@ -75,17 +81,17 @@ def next_step(look_up: LookUp, index: Index, *, counts: bool) -> Step | None:
     serving, building = index.serving, index.building
     if building and building.size > 2 * (building.fresh + BATCH_BYTES):  # mostly the remains of interrupted steps
         index, building = index._replace(building=None), None
+    many = FEW_PENDING + (serving.rows // 2 if serving else 0)
+    pending = index.pending(look_up, many)
+    if building is None and pending == many:  # the entries are of little use, and one walk costs less than repair
+        return Step(index._replace(serving=None), index.pending(look_up), walks=False, clears=True)
     if serving is None:
         return Step(index._replace(building=building or Build.new()), BATCH_ROWS, walks=True)
-    many = FEW_PENDING + serving.rows // 2
-    pending = index.pending(look_up, many)
     filing = Step(index, min(FEW_PENDING + serving.rows // 20, BATCH_ROWS), walks=False)
     if building is not None:
         # Both builds grow by each pending row, so the walk must stay well ahead.
         has_room = building.size < 1.1 * building.fresh
         return filing if pending >= FEW_PENDING and has_room else Step(index, BATCH_ROWS, walks=True)
-    if pending == many:  # the entries are of little use, and one walk costs less than their repair
-        return Step(index._replace(serving=None, building=Build.new()), BATCH_ROWS, walks=True)
     is_stale = counts and serving.rows > FEW_PENDING + WORN * count_rows(look_up, index)
     if is_stale or serving.size > WORN * serving.fresh:
         return Step(index._replace(building=Build.new()), BATCH_ROWS, walks=True)
@@ -125,7 +131,11 @@ class Filer:
             step = next_step(look_up, index, counts=counts) if index and index.is_intact(look_up) else None
             if step is None:
                 return None
-            rows, is_last = self._read(look_up, step)
+            if not step.clears:
+                rows, is_last = self._read(look_up, step)
+        if step.clears:
+            self._clear(step, lineage)
+            return self.step(definition)
         self._file(step, lineage, rows, is_last=is_last)
         return len(rows)
 
@@ -136,6 +146,14 @@ class Filer:
                 return False
         with self._transaction(_SWEEP, SWEPT_ENTRIES):
             return True
+
+    def _clear(self, step: Step, lineage: bytes) -> None:
+        """Forget the pending rows, and begin a build. Its walk finds those that exist, but would settle no others."""
+        index = step.index
+        for left in range(step.rows, 0, -SWEPT_ENTRIES):
+            with self._unchanged(index, lineage) as look_up:
+                look_up(_CLEAR, index.definition.id, SWEPT_ENTRIES)
+                index = index._replace(building=Build.new() if left <= SWEPT_ENTRIES else None).save(look_up)
 
     def _read(self, look_up: LookUp, step: Step) -> tuple[list[Any], bool]:
         """Return the primary key, stamp and value of a step's rows, and whether no row follows."""
