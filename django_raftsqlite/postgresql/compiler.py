@@ -180,9 +180,8 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
             return fill("{0} COLLATE pg1_decimal", decimals.exact_text(node, self))
         if not Shortcut.EXPRESSIONS.is_on:
             return decimals.exact(node, self)
-        if self.query.distinct or self.query.subquery:
-            return quick_decimals.exact(node, self)
-        return quick_decimals.for_result(node, self)
+        is_final = not (self.query.distinct or self.query.subquery)
+        return (quick_decimals.for_result if is_final else quick_decimals.exact)(node, self)
 
     def get_group_by(self, select: Any, order_by: Any) -> Any:
         if self.selects_exactly and self.query.group_by is not None:
