@@ -14,6 +14,7 @@ from .checks import caches as cache_checks
 from .checks import compatibility as compatibility_checks
 from .checks import contrib as contrib_checks
 from .checks import libraries as library_checks
+from .checks import moving as moving_checks
 from .checks import node as node_checks
 from .checks import search as search_checks
 from .checks import settings as settings_checks
@@ -57,6 +58,8 @@ def check_settings(
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
     found += library_checks.of_project(configurations)
+    found += moving_checks.of_aliases(configurations)
+    found += moving_checks.of_comparisons(configurations)
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
     found += compatibility_checks.of_constraints(configurations)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
@@ -17,12 +18,15 @@ from django.db.models import Field, Index
 
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
+from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..sqlite.determinism.functions import register
 
 _PACKAGE: Final = "django.contrib.postgres."
 _REFUSED: Final = {
     "RangeField": "Use one field for each end of the range.",
-    "HStoreField": "Use a JSONField.",
+    "HStoreField": "Use a JSONField, and migrate PostgreSQL to it before raft copy. Then review the lookups: "
+    'field__key__contains no longer finds a part of the text (use icontains, or contains on KT("field__key")), '
+    "field__keys and field__values find nothing, and values are no longer converted to strings.",
     "ExclusionConstraint": "Check the rule in a transaction that has locked a row with select_for_update().",
     "AddConstraintNotValid": "Use AddConstraint.",
     "ValidateConstraint": "Remove the operation, because AddConstraint validates the rows.",
@@ -74,8 +78,8 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
             if names := [f"{model._meta.label}.{part.name} ({type(part).__name__})" for model, part in used]:
                 yield checks.Warning(
                     f"{alias}: these parts of django.contrib.postgres fail or differ here: {', '.join(names)}.",
-                    hint='OPTIONS["compatibility"] = "postgresql" supports arrays, search and the index classes; '
-                    "see docs/postgresql.md.",
+                    hint="The setup for a PostgreSQL site supports arrays, search and the index classes: add "
+                    f"{json.dumps(POSTGRESQL_OPTIONS)[1:-1]} to OPTIONS; see docs/postgresql.md.",
                     id="raftsqlite.W053",
                 )
             continue

@@ -1,18 +1,23 @@
-"""The system check of the stemmer that fills a site's search vectors."""
+"""The system checks of the stemmer that full-text search needs."""
 
 from __future__ import annotations
 
-from typing import Any
+import ast
+from collections.abc import Iterator
+from typing import Any, Final
 
 from django.apps import apps
 from django.core import checks
 from django.db import router
 
+from ..assessing import sources
 from ..sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
+
+_SEARCHES: Final = ("SearchVector", "SearchQuery", "SearchRank", "SearchHeadline", "__search")
 
 
 def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMessage]:
-    """Warn if vectors are stored, and the installed stemmer is not the one that PostgreSQL 15 has."""
+    """Warn if a site searches without a stemmer, or stores vectors with another one than PostgreSQL 15 has."""
     if settings_dict.get("OPTIONS", {}).get("compatibility") != "postgresql":
         return []
     from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
@@ -21,7 +26,16 @@ def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMe
     models = [model for model in apps.get_models() if router.allow_migrate_model(alias, model)]
     fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]
     vectors = [str(field) for field in fields if search_type(column_field(field)) == "tsvector"]
-    if not vectors or stemmer_version() == NO_STEMMER or stemmer_version().startswith("2.2."):
+    if stemmer_version() == NO_STEMMER and (use := ", ".join(vectors) or next(_searches(), None)):
+        return [
+            checks.Warning(
+                f"No stemmer is installed, so full-text search raises an error, as for {use}.",
+                hint='Run pip install "snowballstemmer>=2.2,<3" on all machines. Only the configuration "simple" '
+                "works without it.",
+                id="raftsqlite.W066",
+            )
+        ]
+    if not vectors or stemmer_version().startswith("2.2."):
         return []
     return [
         checks.Warning(
@@ -32,3 +46,13 @@ def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMe
             id="raftsqlite.W057",
         )
     ]
+
+
+def _searches() -> Iterator[str]:
+    """Yield the places where the project's source calls a search expression or names the lookup ``search``."""
+    for source in sources.mentioning(sources.python_files(sources.project_folders()), *map(str.encode, _SEARCHES)):
+        for node in source.nodes:
+            if isinstance(node, ast.Call | ast.keyword | ast.Constant):
+                name = sources.last_name(node) or getattr(node, "arg", None) or getattr(node, "value", None)
+                if isinstance(name, str) and name.isidentifier() and name.endswith(_SEARCHES):
+                    yield f"{sources.shown(source.path)}:{node.lineno}"

@@ -15,6 +15,7 @@ from django.db import connections
 
 from ..configuration import Configuration, configure
 from ..configuration.following import with_followers
+from ..configuration.setups import with_setups
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
 from ..node.attach.client import AttachedNode
@@ -129,8 +130,9 @@ def configuration_of(alias: str) -> Configuration:
     if alias not in settings:
         raise CommandError(f"there is no database {alias!r}; DATABASES has {', '.join(map(repr, settings))}")
     if alias not in aliases():
-        raise CommandError(
+        fault = (
             f'DATABASES["{alias}"]["ENGINE"] is {settings[alias]["ENGINE"]!r}, not "django_raftsqlite": '
             "it has no node"
         )
+        raise CommandError(fault if aliases() else with_setups(fault))
     return configure(alias, settings[alias])

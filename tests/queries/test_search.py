@@ -206,9 +206,9 @@ def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databas
     assert databases.same(lambda: Story.objects.create(vector=simple).id, Story).value == 1
 
 
-@pytest.mark.parametrize(("version", "warned"), [("2.2.0", False), ("3.0.1", True), ("none", False)])
-def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, warned):
+@pytest.mark.parametrize(("version", "ids"), [("2.2.0", []), ("3.0.1", ["W057"]), ("none", ["W066"])])
+def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, ids):
     monkeypatch.setattr(search_checks, "stemmer_version", lambda: version)
     found = search_checks.of_stemmer("default", databases.here.settings_dict)
-    assert [(each.id, "Generated.vector" in each.msg) for each in found] == [("raftsqlite.W057", True)] * warned
+    assert [(each.id, "Generated.vector" in each.msg) for each in found] == [(f"raftsqlite.{id}", True) for id in ids]
     assert search_checks.of_stemmer("default", {"OPTIONS": {}}) == []

@@ -27,6 +27,7 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
 from django_raftsqlite.configuration.following import followed_by
 from django_raftsqlite.configuration.purposes import holds_models
+from django_raftsqlite.configuration.setups import with_setups
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.management.local.cluster import (
     LOOPBACK,
@@ -83,7 +84,7 @@ class Command(BaseCommand):
         self._colour = not options["no_color"] and (options["force_color"] or supports_color())
         aliases = our_aliases()
         if not aliases:
-            raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
+            raise CommandError(with_setups('no database in DATABASES has the ENGINE "django_raftsqlite"'))
         try:
             nodes = plan_cluster(
                 options["dir"].absolute(),

@@ -17,6 +17,7 @@ from django.db.migrations.loader import MigrationLoader
 
 from ...backups.restoring import RestoreFailed, catch_up, from_fetched
 from ...backups.taking import keep_reserve
+from ...configuration.setups import with_setups
 from ...copying.copy import Copy
 from ...copying.differences import differences
 from ...copying.engines import CopyFailed, Engine, Postgresql, Sqlite
@@ -85,7 +86,8 @@ def _connections(*names: str) -> list[Any]:
                 f"{name!r} is no SQLite or PostgreSQL database; DATABASES has {', '.join(connections)}"
             )
     if not set(names) & set(aliases()):
-        raise CommandError('--from or --to must name a database whose ENGINE is "django_raftsqlite"')
+        fault = '--from or --to must name a database whose ENGINE is "django_raftsqlite"'
+        raise CommandError(fault if aliases() else with_setups(fault))
     found = [connections[name] for name in names]
     if len({(each.vendor, Path(each.settings_dict["NAME"] or each.alias).resolve()) for each in found}) == 1:
         raise CommandError("--from and --to name the same database")

@@ -20,6 +20,7 @@ from django.urls import is_valid_path
 
 from ...common.wording import listed
 from ...configuration.following import with_followers
+from ...configuration.setups import with_setups
 from ...status import aliases
 from ...storage import GroupStorage
 from ..arguments import Verbs, add_settings
@@ -141,7 +142,7 @@ def _settings_module() -> str:
 
 def _project(plan: Plan) -> Project:
     if DEFAULT_DB_ALIAS not in aliases():
-        raise CommandError(f'DATABASES["{DEFAULT_DB_ALIAS}"]["ENGINE"] must be "django_raftsqlite"')
+        raise CommandError(with_setups(f'DATABASES["{DEFAULT_DB_ALIAS}"]["ENGINE"] must be "django_raftsqlite"'))
     group = with_followers(DEFAULT_DB_ALIAS)
     if (other := next((alias for alias in aliases() if alias not in group), None)) is not None:
         raise CommandError(

@@ -28,6 +28,7 @@ from django.utils.module_loading import import_string
 
 from ...common.clock import monotonic
 from ...configuration.environment import FINGERPRINT, environment_variable, merge, read_environment
+from ...configuration.setups import with_setups
 from ...status import aliases
 from ..arguments import Verbs, add_format, add_settings
 from ..backup import nightly
@@ -96,7 +97,7 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """Serve until SIGTERM or SIGINT, and reload on SIGHUP."""
     if not aliases():
-        raise CommandError('no database in DATABASES has the ENGINE "django_raftsqlite"')
+        raise CommandError(with_setups('no database in DATABASES has the ENGINE "django_raftsqlite"'))
     if FINGERPRINT in os.environ:
         _check_new_code(context, json.loads(os.environ[FINGERPRINT]))
     elif context.options["reload"]:

@@ -1,0 +1,179 @@
+"""The Python files of a project, as syntax trees in which names can be looked up."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+import warnings
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+from django.apps import AppConfig, apps
+from django.conf import settings
+
+UNREADABLE: Final = (OSError, SyntaxError, ValueError, RecursionError, MemoryError)
+"""The errors of reading, parsing or walking a file. Python's parser reports deep nesting by the last two."""
+
+_FRAMEWORKS: Final = frozenset({"django", "django_raftsqlite"})
+_INSTALLED: Final = frozenset({"site-packages", "dist-packages", "node_modules"})
+_ENVIRONMENT: Final = frozenset({"pyvenv.cfg", "conda-meta"})
+_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+def other_apps() -> list[AppConfig]:
+    """Return the apps that belong neither to Django nor to this package."""
+    return [app for app in apps.get_app_configs() if app.name.partition(".")[0] not in _FRAMEWORKS]
+
+
+def project_folders() -> list[Path]:
+    """Return the folders of manage.py, of the settings, and of the apps that were not installed as packages."""
+    folders = [Path(app.path).joinpath(*[".."] * app.name.count(".")) for app in other_apps()]
+    name = settings.SETTINGS_MODULE or ""
+    if file := getattr(sys.modules.get(name), "__file__", None):
+        folders.append(Path(file).joinpath(*[".."] * (name.count(".") + 1 + file.endswith("__init__.py"))))
+    if sys.argv and Path(sys.argv[0]).name == "manage.py":
+        folders.append(Path(sys.argv[0]).parent)
+    return [folder for each in folders if _INSTALLED.isdisjoint((folder := each.resolve()).parts)]
+
+
+def python_files(places: Iterable[Path]) -> list[Path]:
+    """Return the Python files among these files and folders, without environments and uploads."""
+    skipped = {Path(each).resolve() for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if each}
+    skipped.add(Path(__file__).resolve().parents[1])
+    found: set[Path] = set()
+    roots = {place.resolve() for place in places}
+    pending = [(root, True) for root in roots]
+    while pending:
+        folder, is_near_code = pending.pop()
+        if folder.is_file():
+            found.add(folder)
+        elif folder not in skipped:
+            skipped.add(folder)
+            files, folders = _content(folder, is_root=folder in roots)
+            found.update(files)
+            # The search ends at the second level without code, since a folder of data may have millions of files.
+            if files or is_near_code:
+                pending[:0] = [(each, bool(files)) for each in folders]
+    return sorted(found)
+
+
+def _content(folder: Path, *, is_root: bool) -> tuple[list[Path], list[Path]]:
+    """Return a folder's Python files and its subfolders, or nothing if it is an environment or cannot be listed."""
+    with suppress(OSError), os.scandir(folder) as listing:
+        entries = {each.name: each for each in listing if not each.name.startswith(".")}
+        if is_root or _ENVIRONMENT.isdisjoint(entries):
+            files = [name for name, each in entries.items() if name.endswith(".py") and each.is_file()]
+            folders = {name for name, each in entries.items() if each.is_dir(follow_symlinks=False)} - _INSTALLED
+            return [folder / name for name in files], [folder / name for name in folders]
+    return [], []
+
+
+def mentioning(paths: Iterable[Path], *words: bytes) -> Iterator[Source]:
+    """Yield the files that contain one of the words and can be parsed. Other files are spared the parser."""
+    for path in paths:
+        with suppress(*UNREADABLE):
+            content = path.read_bytes()
+            if any(word in content for word in words):
+                yield Source(path)
+
+
+def shown(path: Path) -> str:
+    """Return a path as short as the working directory allows."""
+    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+
+
+def last_name(node: ast.AST) -> str:
+    """Return the `c` of `c`, `a.b.c` or `a.b.c()`, and "" for other nodes."""
+    node = node.func if isinstance(node, ast.Call) else node
+    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""
+
+
+def is_migration(path: Path) -> bool:
+    """Return whether a file is a migration, by the name of its folder."""
+    return "migrations" in path.parent.name
+
+
+def is_test(path: Path) -> bool:
+    """Return whether a file has tests, by its name or that of the package in which it lies."""
+    packages = {each.name for each in path.parents if (each.parent / "__init__.py").exists()}
+    return path.name.startswith(("test_", "tests.", "conftest.")) or "tests" in {path.parent.name, *packages}
+
+
+class Source:
+    """A parsed file. Raises one of :data:`UNREADABLE`."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.content = path.read_bytes()  # the parser knows byte order marks and declared encodings
+        with warnings.catch_warnings(action="ignore"):
+            self.nodes = list(ast.walk(ast.parse(self.content, path)))
+
+    @cached_property
+    def parents(self) -> dict[ast.AST, ast.AST]:
+        """The node that contains each node."""
+        return {child: node for node in self.nodes for child in ast.iter_child_nodes(node)}
+
+    def outwards(self, node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST]]:
+        """Yield a node with its parent, then that parent with its own, and so on."""
+        while node in self.parents:
+            yield node, self.parents[node]
+            node = self.parents[node]
+
+    def values(self, node: ast.AST) -> list[ast.AST]:
+        """Return what this file assigns to a name or an attribute, loops over with it, or lets it return."""
+        scopes = [*self._scopes(node), None] if isinstance(node, ast.Name) else [None]
+        return next((found for scope in scopes if (found := self._bindings.get((scope, self._key(node))))), [])
+
+    def uses(self, name: str) -> list[ast.AST]:
+        """Return the nodes that read a name."""
+        return self._uses.get(name, [])
+
+    def _scopes(self, node: ast.AST) -> list[ast.AST]:
+        return [parent for _, parent in self.outwards(node) if isinstance(parent, _FUNCTIONS)]
+
+    @staticmethod
+    def _key(node: ast.AST) -> str:
+        """Return the name of a variable, of a function, or of an attribute of ``self``."""
+        node = node.func if isinstance(node, ast.Call) else node
+        is_foreign = isinstance(node, ast.Attribute) and last_name(node.value) not in {"self", "cls"}
+        return "" if is_foreign else last_name(node)
+
+    @cached_property
+    def _uses(self) -> dict[str, list[ast.AST]]:
+        found = defaultdict(list)
+        for node in self.nodes:
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
+                found[node.id].append(node)
+        return dict(found)
+
+    @cached_property
+    def _bindings(self) -> dict[tuple[ast.AST | None, str], list[ast.AST]]:
+        found: dict[tuple[ast.AST | None, str], list[ast.AST]] = defaultdict(list)
+
+        def bind(target: ast.AST, value: ast.AST) -> None:
+            scopes = self._scopes(target) if isinstance(target, ast.Name) else []
+            if key := self._key(target):
+                found[scopes[0] if scopes else None, key].append(value)
+
+        for node in self.nodes:
+            match node:
+                case ast.Assign(targets, value):
+                    for each in targets:
+                        bind(each, value)
+                case (
+                    ast.AnnAssign(target, value=ast.expr() as value)
+                    | ast.AugAssign(target, value=value)
+                    | ast.NamedExpr(target, value)
+                    | ast.For(target, value)
+                ):
+                    bind(target, value)
+                case ast.arg(name) if scopes := self._scopes(node):
+                    found[scopes[0], name].append(node)  # it hides the module's variable
+                case ast.Return(ast.expr() as value) if scopes := self._scopes(node):
+                    found[None, getattr(scopes[0], "name", "")].append(value)
+        return dict(found)
