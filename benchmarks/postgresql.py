@@ -152,6 +152,7 @@ class PostgresqlGroup:
             self._servers.append(
                 subprocess.Popen(
                     [*self._prefix(place), self._programs / "postgres", "-D", data, *settings],
+                    env={**os.environ, "LOCPATH": str(self.folder)},  # for make_locale()
                     cwd=self.folder,
                     stdin=subprocess.DEVNULL,
                     stdout=log,
@@ -178,6 +179,14 @@ class PostgresqlGroup:
 
     def _ask(self, question: str) -> str:
         return self._run("psql", "--no-psqlrc", "--no-align", "--tuples-only", f"--command={question}")
+
+
+def make_locale(folder: Path) -> None:
+    """Compile the locale en_US.UTF-8, which few machines have, for a server whose ``LOCPATH`` is this folder."""
+    if not (target := folder / "en_US.UTF-8").exists():
+        if not Path("/usr/share/i18n/locales/en_US").exists():
+            raise PostgresqlMissing("the locale en_US is missing: apt-get install locales")
+        subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", target], check=True, timeout=120)
 
 
 def other_user() -> pwd.struct_passwd:

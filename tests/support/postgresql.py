@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.postgresql import PostgresqlGroup, installed_programs
+from benchmarks.postgresql import PostgresqlGroup, PostgresqlMissing, installed_programs, make_locale
 
 
 class Postgresql(PostgresqlGroup):
@@ -18,6 +18,11 @@ class Postgresql(PostgresqlGroup):
 
     def new_database(self, locale: str = "C") -> dict[str, str]:
         """Create an empty database, and return its entry for Django's ``DATABASES``."""
+        if locale == "en_US.UTF-8":
+            try:
+                make_locale(self.folder)
+            except PostgresqlMissing as error:
+                pytest.skip(str(error))
         name = f"test_{secrets.token_hex(4)}"
         self._ask(f"create database {name} template template0 locale '{locale}'")
         client = {key: self.environment[f"PG{key}"] for key in ("HOST", "PORT", "USER", "PASSWORD")}

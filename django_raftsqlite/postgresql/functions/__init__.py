@@ -10,6 +10,7 @@ both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exc
 - ``decimals``, ``numbers``, ``times``, ``text``, ``json`` and ``arrays`` compute with those types.
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
 - ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
+- ``collation`` computes the keys by which text sorts under a locale.
 - ``unicode`` reads the frozen tables in ``data``.
 """
 
@@ -18,14 +19,28 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from . import arrays, casts, decimals, json, numbers, quick_regex, regex, search, text, times, trigrams, unaccent
+from . import (
+    arrays,
+    casts,
+    collation,
+    decimals,
+    json,
+    numbers,
+    quick_regex,
+    regex,
+    search,
+    text,
+    times,
+    trigrams,
+    unaccent,
+)
 
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
 _MODULES: Final[tuple[ModuleType, ...]] = (
     *(arrays, casts, decimals, json, numbers, quick_regex, regex, text, times),
-    *(search, trigrams, unaccent),
+    *(collation, search, trigrams, unaccent),
 )
 
 

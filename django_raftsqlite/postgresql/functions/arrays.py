@@ -263,12 +263,12 @@ def sliced(text: str | None, start: int, end: int | None) -> str | None:
     return None if text is None else _dump(decode(text)[max(start - 1, 0) : None if end is None else max(end, 0)])
 
 
-def _element_order(value: Any) -> bytes:
+def _element_order(value: Any, text_key: Callable[[str], bytes] = str.encode) -> bytes:
     """Return a tag and bytes that sort as an element does. A number is its floor, followed by any exact rest."""
     if type(value) is int and -_HALF <= value < _HALF:
         return ((value + 7 * _HALF) << 8).to_bytes(10)  # the tag is 3
     if type(value) is str:
-        return b"\1%b\0" % value.encode()
+        return b"\1%b\0" % text_key(value)
     if value is None:
         return b"\5"
     exact = struct.pack(">d", value) if value >= 0 else bytes(255 - each for each in struct.pack(">d", -value))
@@ -278,14 +278,14 @@ def _element_order(value: Any) -> bytes:
     return floor if value.is_integer() else floor[:-1] + b"\1" + exact
 
 
-def order(text: str | None) -> bytes | None:
+def order(text: str | None, text_key: Callable[[str], bytes] = str.encode) -> bytes | None:
     """`pg1_array_order(array)`: return bytes that sort as arrays do: by their elements, and then by their shape."""
     if text is None:
         return None
     if text[1:2] != "[":
-        return b"".join(map(_element_order, decode(text))) + b"\0"
-    shape = _shape(decode(text))
-    return b"".join([*map(_element_order, flattened(text)), b"\0", *(n.to_bytes(4) for n in (len(shape), *shape))])
+        return b"".join([_element_order(each, text_key) for each in decode(text)]) + b"\0"
+    shape, elements = _shape(decode(text)), (_element_order(each, text_key) for each in flattened(text))
+    return b"".join([*elements, b"\0", *(n.to_bytes(4) for n in (len(shape), *shape))])
 
 
 def join(text: str | None, delimiter: str | None) -> str | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache
 from itertools import accumulate, repeat
@@ -183,19 +184,24 @@ def _number_order(text: str) -> bytes:
     return b"\0" + found.translate(_INVERTED) if text[0] == "-" else b"\1" + found
 
 
-def _order(value: Any) -> bytes:
+def _code_points(text: str) -> bytes:
+    return text.encode(errors="surrogatepass")
+
+
+def _order(value: Any, text_key: Callable[[str], bytes]) -> bytes:
     if isinstance(value, str):
-        return b"\2" + value.encode(errors="surrogatepass") + b"\0"
+        return b"\2" + text_key(value) + b"\0"
     if isinstance(value, Decimal):
         return b"\3" + _number_order(dump(value))
     if isinstance(value, list):
-        return b"\6" + len(value).to_bytes(4) + b"".join(map(_order, value))
+        return b"\6" + len(value).to_bytes(4) + b"".join([_order(each, text_key) for each in value])
     if isinstance(value, dict):
-        return b"\7" + len(value).to_bytes(4) + b"".join([_order(key) + _order(each) for key, each in value.items()])
+        parts = [_order(each, text_key) for pair in value.items() for each in pair]
+        return b"\7" + len(value).to_bytes(4) + b"".join(parts)
     return b"\1" if value is None else b"\5" if value else b"\4"
 
 
-def order(text: str | None) -> bytes | None:
+def order(text: str | None, text_key: Callable[[str], bytes] = _code_points) -> bytes | None:
     """`pg1_json_order(json)`: return bytes that sort as jsonb does, where an outermost `[]` comes first."""
     if text is None:
         return None
@@ -204,8 +210,8 @@ def order(text: str | None) -> bytes | None:
     if text[0] in "-0123456789":
         return b"\3" + _number_order(text)
     if text[0] == '"' and "\\" not in text:
-        return b"\2" + text[1:-1].encode() + b"\0"
-    return b"\0" if text == "[]" else _order(parse(text))
+        return b"\2" + text_key(text[1:-1]) + b"\0"
+    return b"\0" if text == "[]" else _order(parse(text), text_key)
 
 
 def scalar(text: str | None, target: str) -> str | None:
