@@ -20,9 +20,10 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Any
 
-from django.db.utils import DatabaseErrorWrapper, Error, OperationalError
+from django.db.utils import DatabaseErrorWrapper, Error, NotSupportedError, OperationalError
 
 from . import exceptions
+from .sqlite.errors import MISSING_COLLATION
 
 __all__ = [
     "DJANGO_CLASS",
@@ -109,6 +110,8 @@ class ErrorWrapper(DatabaseErrorWrapper):
     ) -> None:
         if exc_type is None or issubclass(exc_type, Error):  # an inner wrapper has already translated it
             return
+        if exc_type is exceptions.OperationalError and getattr(self.wrapper, "compatibility", None) == "postgresql":
+            _refuse_unknown_collation(exc_value)
         django_class = next(filter(None, map(DJANGO_CLASS.get, exc_type.__mro__)), None)
         if django_class is None or exc_value is None:
             super().__exit__(exc_type, exc_value, traceback)
@@ -118,3 +121,11 @@ class ErrorWrapper(DatabaseErrorWrapper):
             error.reason = exc_value.reason
         self.wrapper.errors_occurred = True
         raise error.with_traceback(traceback) from exc_value
+
+
+def _refuse_unknown_collation(error: BaseException | None) -> None:
+    if str(error).startswith(MISSING_COLLATION):
+        raise NotSupportedError(
+            f"The collation {str(error).removeprefix(MISSING_COLLATION)!r} is not supported. docs/postgresql.md "
+            'lists those that are. To register another one on every node, use OPTIONS["functions"].'
+        ) from error

@@ -10,7 +10,7 @@ from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQ
 from sqlparse.exceptions import SQLParseError
 
 from .postgresql.marker import definitions
-from .sqlite.service_tables import INVERTED
+from .sqlite.service_tables import COMPANION, INVERTED
 from .sqlite.tables import PREFIX as OWN_TABLES
 from .sqlite.text import outer_tokens
 
@@ -24,6 +24,10 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
         return [
             table for table in super().get_table_list(cursor) if not table.name.startswith((OWN_TABLES, INVERTED))
         ]
+
+    def get_constraints(self, cursor: Any, table_name: str) -> dict[str, Any]:
+        found = super().get_constraints(cursor, table_name)
+        return {name: each for name, each in found.items() if not name.startswith(COMPANION)}
 
     # Django reads a table's SQL with sqlparse, which refuses a long generated column, such as a search vector.
 

@@ -87,3 +87,6 @@ QUICK_REGEX_SINCE = 7
 """Writes may call the SQL function `pg2_regex`."""
 
 # Version 8
+
+COLLATIONS_SINCE = 8
+"""Writes and the schema may use the functions and collations by which text sorts under a locale."""

@@ -7,12 +7,18 @@ import weakref
 from typing import Final
 
 from ..common.clock import monotonic
-from ..common.protocols import POSTGRESQL_FUNCTIONS_SINCE, QUICK_REGEX_SINCE, ROW_LOCKS_SINCE
+from ..common.protocols import (
+    COLLATIONS_SINCE,
+    NEWEST,
+    POSTGRESQL_FUNCTIONS_SINCE,
+    QUICK_REGEX_SINCE,
+    ROW_LOCKS_SINCE,
+)
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
-from ..sqlite.determinism.names import scan
+from ..sqlite.determinism.names import scan, without_kind
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
 from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.tables import read_protocol
@@ -67,28 +73,40 @@ class UpgradeUnfinished(NotSupportedError):
     """A write needs functions that the members of the previous release lack. The write was not sent."""
 
 
+_SINCE: Final = dict.fromkeys(("pg2_caseless", "pg2_en_us", "pg2_icu"), COLLATIONS_SINCE)
+"""The beginnings of the names that came after the first `pg1_*`, and the protocol version that each needs."""
+
+
+def _needed_version(name: str) -> int:
+    return next((since for start, since in _SINCE.items() if name.startswith(start)), POSTGRESQL_FUNCTIONS_SINCE)
+
+
 def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> str:
     """Return a write's SQL with functions that all members have: until they have `pg2_regex`, it calls `pg1_regex`.
 
-    Raise NotSupportedError if the write calls a function `pg1_*` before the cluster's protocol version has those.
-    A new cluster begins at the oldest version, so there the write waits until the leader has raised the version.
+    Raise NotSupportedError if the write uses a function or collation of ours before the cluster's protocol version
+    has it. A new cluster begins at the oldest version, so there the write waits until the leader has raised that.
     """
     if node in _upgraded or not any(map(sql.lower().__contains__, POSTGRESQL_PREFIXES)):
         return sql
-    used = sorted(name for name in scan(sql).names if name.startswith(POSTGRESQL_PREFIXES))
-    deadline = monotonic() + timeout
-    while used and (version := read_protocol(readers.idle().connection)) < POSTGRESQL_FUNCTIONS_SINCE:
+    used = {name for name in map(without_kind, scan(sql).names) if name.startswith(POSTGRESQL_PREFIXES)}
+    if not used:
+        return sql
+    newest = max(sorted(used), key=_needed_version)
+    needed, deadline = _needed_version(newest), monotonic() + timeout
+    while (version := read_protocol(readers.idle().connection)) < needed:
         if version >= ROW_LOCKS_SINCE or monotonic() >= deadline:
             waiting = "; ".join(node.status()["protocol"]["waits_for"]) or "the leader has not yet raised it"
-            raise (UpgradeUnfinished if version >= ROW_LOCKS_SINCE else NotSupportedError)(
-                f'This write calls {used[0]}, for "compatibility": "postgresql", and so needs protocol version '
-                f"{POSTGRESQL_FUNCTIONS_SINCE}. The cluster uses {version}: {waiting}. "
-                "Start all members with this release."
+            # Without the later functions, the write would change other rows than it should.
+            may_fall_back = version >= ROW_LOCKS_SINCE and needed == POSTGRESQL_FUNCTIONS_SINCE
+            raise (UpgradeUnfinished if may_fall_back else NotSupportedError)(
+                f'This write calls {newest}(), for "compatibility": "postgresql", and so needs protocol version '
+                f"{needed}. The cluster uses {version}: {waiting}. Start all members with this release."
             )
         time.sleep(_POLL_SECONDS)
-    if used and version >= QUICK_REGEX_SINCE:
+    if version >= NEWEST:
         _upgraded.add(node)
-    elif "pg2_regex()" in used:
+    elif version < QUICK_REGEX_SINCE and "pg2_regex" in used:
         return renamed(sql, {"pg2_regex": "pg1_regex"})
     return sql
 

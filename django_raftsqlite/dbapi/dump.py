@@ -16,7 +16,7 @@ import apsw
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
 from ..sqlite.free_space import best_place
-from ..sqlite.service_tables import INVERTED
+from ..sqlite.service_tables import COMPANION, INVERTED
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import statements
 
@@ -41,7 +41,7 @@ _LEADING_COMMENTS = re.compile(r"\A(?:--[^\n]*\n\s*)+")
 # Omit the node's internal tables, and the statements that the shell adds for loading over an existing database.
 _LEFT_OUT = re.compile(
     "PRAGMA page_size|DROP TABLE IF EXISTS|"
-    rf"(?:CREATE TABLE|CREATE TRIGGER|INSERT INTO) [\"\[`]?(?:{PREFIX}|{INVERTED})"
+    rf"(?:CREATE (?:TABLE|TRIGGER|INDEX)|INSERT INTO) [\"\[`]?(?:{PREFIX}|{INVERTED}|{COMPANION})"
 )
 
 

@@ -35,3 +35,6 @@ INVERTED = "raftsqlite_inverted"
 The triggers only note a written row's primary key, in bounded time, and so count as no triggers. The tables take no
 row locks, and are in no footprint and no logical copy. Apply's digest covers them like any other table.
 """
+
+COMPANION = "raftsqlite_sorted"
+"""The prefix of the indexes that repeat a project's index in a locale's order. No logical copy has them."""

@@ -1,7 +1,7 @@
 """Sort keys for text, after the Unicode Collation Algorithm (https://www.unicode.org/reports/tr10/).
 
 A key is bytes in levels, with a zero between them: the letters, their accents, their case, and the text itself.
-Each order is both a function that returns the key, and a collation of the same name.
+Each order is a function that returns the key. Those of ICU are also collations of the same name.
 
 A line of ``data/collation.txt`` has a character or a contraction as code points, its kind, and its weights on three
 levels in hexadecimal. The kind says how glibc treats it: "." by its weights, "*" as punctuation, "?" as unknown.
@@ -192,10 +192,11 @@ def _compare(key: Callable[[str], Any], left: str, right: str) -> int:
 
 def register(registry: FunctionRegistry) -> None:
     """Register this module's functions and collations on one connection."""
-    for name, key in ((EN_US, en_us), (ICU, icu), (CASELESS, caseless)):
+    registry.create_function(EN_US, 1, en_us, deterministic=True)
+    registry.create_function(f"{EN_US}_text", 1, text_of, deterministic=True)
+    for name, key in ((ICU, icu), (CASELESS, caseless)):
         registry.create_function(name, 1, key, deterministic=True)
         registry.create_collation(name, partial(_compare, key))
-    registry.create_function(f"{EN_US}_text", 1, text_of, deterministic=True)
     for name, order in CONTAINER_ORDERS.items():
         registry.create_function(f"{name}_order", 1, order, deterministic=True)
         registry.create_collation(name, partial(_compare, order))

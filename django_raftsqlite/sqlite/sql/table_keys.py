@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import groupby, pairwise
+from operator import methodcaller
 from typing import Any, NamedTuple
 
 import apsw
@@ -17,11 +18,14 @@ from ..text import folded, outer_tokens, quoted, tokens
 
 
 class Unique(NamedTuple):
-    """A unique index. Each of the ``expressions`` is NULL for a row that the index leaves out."""
+    """A unique index. Each of the ``expressions`` is NULL for a row that the index leaves out.
+
+    Each of the ``collations`` is a function with the same result for all texts that are equal under it.
+    """
 
     name: str
     expressions: list[str]
-    collations: list[str]
+    collations: list[Callable[[str], SQLiteValue]]
 
     def key(self, values: Sequence[SQLiteValue]) -> int:
         """Return a hash that is equal for all values that the index considers equal, and is never 0."""
@@ -109,16 +113,15 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     columns = [quoted(name) for name, _ in described]
     identity, uniques = None, []
     for name, origin in query('SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'):
-        unique = _unique(
-            name, query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name), sql_of.get(name)
-        )
+        parts = query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name)
+        unique = _unique(name, [(column, _key_of(connection, each)) for column, each in parts], sql_of.get(name))
         if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
             identity = unique
         else:
             uniques.append(unique)
     automatic = None if identity else next((name for name, primary in described if primary), None)
     if identity is None:
-        identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], ["BINARY"])
+        identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
         columns = columns if automatic else ["_rowid_", *columns]
     references = query('SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY id, seq')
     parents = [
@@ -150,7 +153,7 @@ def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:
             f"CASE WHEN {condition}\nTHEN {text if column is None else quoted(column)}\nEND"
             for (column, _), text in zip(parts, written, strict=True)
         ]
-    return Unique(name, expressions, [collation.upper() for _, collation in parts])
+    return Unique(name, expressions, [collation for _, collation in parts])
 
 
 def index_terms(definition: str) -> tuple[list[str], str]:
@@ -167,11 +170,22 @@ def index_terms(definition: str) -> tuple[list[str], str]:
     return written, next(where, "1")
 
 
-def _comparable(value: SQLiteValue, collation: str) -> SQLiteValue:
-    """Return the same result for all values that are equal under a collation."""
+_KEYS: dict[str, Callable[[str], str]] = {"binary": str, "nocase": folded, "rtrim": methodcaller("rstrip", " ")}
+
+
+def _key_of(connection: Any, collation: str) -> Callable[[str], SQLiteValue]:
+    """Return a collation's key function. Those of the locales are registered under the collation's name."""
+    name = folded(collation)
+    ours = connection.registry.registered(name, 1) if name.startswith("pg2_") else None
+    return ours or _KEYS.get(name, _any_text)
+
+
+def _any_text(_text: str) -> str:
+    return ""  # under a project's own collation, any two texts may be equal
+
+
+def _comparable(value: SQLiteValue, key: Callable[[str], SQLiteValue]) -> SQLiteValue:
+    """Return the same result for all values that are equal under a collation with this key function."""
     if isinstance(value, float) and value.is_integer() and abs(value) <= 2**63:
         return int(value)
-    if not isinstance(value, str) or collation == "BINARY":
-        return value
-    # Under a project's own collation, any two texts may be equal.
-    return {"NOCASE": folded(value), "RTRIM": value.rstrip(" ")}.get(collation, "")
+    return key(value) if isinstance(value, str) else value
