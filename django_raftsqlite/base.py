@@ -196,6 +196,11 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         cursor: CursorWrapper = self.connection.cursor(factory=CursorWrapper)
         return cursor
 
+    def chunked_cursor(self) -> utils.CursorWrapper:
+        cursor = self.cursor()
+        cursor.expect_many_rows()
+        return cursor
+
     def make_cursor(self, cursor: Any) -> utils.CursorWrapper:
         return _FetchingWrapper(cursor, self)
 

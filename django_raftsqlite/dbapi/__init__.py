@@ -3,6 +3,7 @@
 - ``connection.py`` and ``cursor.py``: PEP 249's Connection and Cursor.
 - ``executor.py``: routes each statement to a local reader, to the open transaction, or to the node.
 - ``reading.py``: runs reads on this node's file, and streams long results.
+- ``iterating/``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
 - ``transaction.py``: a transaction from BEGIN to COMMIT, with its modes and a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.

@@ -19,7 +19,7 @@ from . import dump
 from .cursor import Cursor
 from .executor import Executor
 from .freshness import Freshness
-from .reading import Readers
+from .reading import Answer, Readers
 from .slow import WatchedExecutor
 from .transaction import Transaction
 
@@ -396,6 +396,14 @@ class Connection:
             )
 
     # ---- for Cursor
+
+    def run_chunked(self, sql: str, parameters: Any) -> Answer:
+        """Run a statement that may have very many rows. The caller holds the lock."""
+        self._readers.chunked = True
+        try:
+            return self.run(sql, parameters)
+        finally:
+            self._readers.chunked = False
 
     def check(self) -> None:
         """Raise ProgrammingError if the connection is closed, or OperationalError if it was opened before a fork."""

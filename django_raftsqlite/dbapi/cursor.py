@@ -34,6 +34,7 @@ class Cursor:
     _rows: Iterator[Any] = iter(())
     _stream: Stream | None = None
     _closed = False
+    _chunked = False
 
     def __init__(self, connection: Connection, /) -> None:
         self.connection = connection
@@ -43,6 +44,10 @@ class Cursor:
     def lastrowid(self) -> int | None:
         """The rowid of the last row that :meth:`execute` inserted."""
         return None if self._inserted is None else self._inserted.observe()
+
+    def expect_many_rows(self) -> None:
+        """Make this cursor's SELECTs keep their rows out of memory even where that takes longer."""
+        self._chunked = True
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Run one statement, with qmark or named parameters.
@@ -54,7 +59,7 @@ class Cursor:
             self._refuse()
         with connection.lock:
             self._reset()
-            answer = connection.run(sql, parameters)
+            answer = connection.run_chunked(sql, parameters) if self._chunked else connection.run(sql, parameters)
             self.description, convert = plan(answer.columns)
             self.rowcount = answer.rowcount
             if answer.inserted is not None:

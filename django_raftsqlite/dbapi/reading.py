@@ -9,11 +9,13 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from itertools import islice
+from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 import apsw
 
 from ..common.clock import monotonic
+from ..exceptions import OperationalError
 from ..sqlite import forking
 from ..sqlite.determinism import clock
 from ..sqlite.determinism.connections import Connection, Snapshot
@@ -24,6 +26,7 @@ from ..sqlite.replay.execution import describe
 from ..sqlite.sql.direct_writes import Schema
 from .counting import Inserted
 from .errors import from_reader, operational
+from .iterating.spool import Spool
 from .script import Read
 from .types import Columns, adapt_all, bindable, named
 
@@ -32,8 +35,9 @@ _T = TypeVar("_T")
 EAGER = 256
 """The number of rows fetched at once. Most SELECTs have fewer, and so are finished when execute() returns."""
 
-DRAIN_LIMIT = 100_000
-"""The maximum number of rows of a half-read SELECT that are buffered in memory to free the reader."""
+_BATCH_BYTES = 256 * 1024  # the size that a list of rows in a spool aims at, so that wide rows need little memory
+_LOCK_TIMEOUT_SECONDS = 0.5
+_STEPS_BETWEEN_CHECKS = 100_000
 
 
 def moment() -> tuple[int, int]:
@@ -141,7 +145,8 @@ class Stream:
     """A SELECT that still had unread rows when execute() returned.
 
     A stream is used under the owner's lock. Invariant: ``reader.open`` counts the stream exactly as long as the
-    statement can still be stepped. ``failure`` is raised after the preceding rows have been fetched, as in sqlite3.
+    statement can still be stepped. The unread rows are first in ``_waiting``, and then either in the statement or,
+    after :meth:`drain`, in a spool. ``failure`` is raised after the preceding rows have been fetched, as in sqlite3.
     """
 
     def __init__(
@@ -160,7 +165,7 @@ class Stream:
         self._owner = owner
         self._read = read
         self._failure = failure
-        self._hurried = False
+        self._spool: Spool | None = None
         reader.open += 1
         owner.began(self)
         if failure is not None:
@@ -173,23 +178,22 @@ class Stream:
 
     def _take(self) -> list[Row]:
         with self._owner.lock:
-            if not self._waiting and self._raw is not None:
-                if self._hurried:
-                    self._read_out()
-                else:
-                    self._step(EAGER)
             rows, self._waiting = self._waiting, []
+            if not rows and self._raw is not None:
+                rows = self._step(EAGER)
+            elif not rows and self._spool is not None:
+                rows = self._spool.take()
             if not rows and self._failure is not None:
                 failure, self._failure = self._failure, None
                 raise failure
             return rows
 
-    def _step(self, count: int) -> None:
+    def _step(self, count: int) -> list[Row]:
         assert self._raw is not None
         read = self._read
         rows: list[Row] = []
         if read is not None:
-            clock.enter(read.statement.clock, read.statement.seed)
+            clock.enter(read.statement.clock, read.statement.seed, read.generator)
         try:
             rows.extend(islice(self._raw, count))
         except Exception as error:
@@ -202,54 +206,62 @@ class Stream:
             raise
         finally:
             if read is not None:
-                clock.leave()
-        self._waiting += rows
+                read.generator = clock.leave()
         if read is not None:
             read.add(rows)
         if len(rows) < count:
             if read is not None:
                 read.complete = True
             self._end()
+        return rows
 
-    def drain(self) -> None:
-        """Buffer the remaining rows to free the reader. Raise OperationalError if they exceed DRAIN_LIMIT."""
+    def drain(self, stop: Callable[[], bool] | None = None) -> None:
+        """Move the remaining rows to a spool, to free the reader.
+
+        If that fails, or ``stop()`` interrupts it, a later fetch raises the error.
+        """
         if self._raw is None:
             return
-        capacity = DRAIN_LIMIT - len(self._waiting)
-        self._step(max(capacity, 1))
-        if self._raw is not None:
-            raise operational(
-                f"a SELECT is still open with more than {DRAIN_LIMIT} rows to read; read it to its end, or close its"
-                " cursor, before the transaction writes"
-            )
+        if stop is not None:
+            self.reader.connection.set_progress_handler(stop, _STEPS_BETWEEN_CHECKS, id=Stream)
+        spool = self._spool = Spool(Path(self.reader.connection.filename))
+        count = 1
+        try:
+            while self._raw is not None and (rows := self._step(count)):
+                size = spool.put(rows)
+                count = max(1, min(EAGER, 2 * count, count * _BATCH_BYTES // size))
+        except OperationalError as error:
+            self._fail(error)
+        except BaseException as error:
+            self._fail(operational(f"the SELECT was ended by {error!r} while its unread rows were being set aside"))
+            raise
+
+    def _fail(self, failure: Exception) -> None:
+        self._failure = failure
+        self._close_spool()
+        self._end()
+
+    def _close_spool(self) -> None:
+        if self._spool is not None:
+            self._spool.close()
 
     @property
-    def autocommit(self) -> bool:
-        """Whether the stream has a snapshot of its own, rather than the snapshot of an open transaction."""
-        return not self.reader.connection.in_transaction
+    def has_reader(self) -> bool:
+        """Whether the statement can still be stepped. Afterwards, ``reader`` may serve another Connection."""
+        return self._raw is not None
 
-    def hurry(self) -> None:
-        """Make the next fetch buffer all remaining rows, so that the snapshot is released."""
-        self._hurried = True
-
-    def end(self, why: str) -> None:
-        """Release the snapshot. After the buffered rows, fetching raises OperationalError with the text ``why``."""
-        if self._raw is not None:
-            self._failure = operational(why)
-            self._end()
-
-    def _read_out(self) -> None:
-        self._step(DRAIN_LIMIT)
-        self.end(
-            "the SELECT was ended: it was left half read for a long time, kept the WAL from being reset, which is "
-            f'above its limit (OPTIONS["wal_limit"]), and had more than {DRAIN_LIMIT} rows to read; read it faster, '
-            "or in parts"
-        )
+    def is_older_than(self, time: float) -> bool:
+        """Return whether the stream holds a snapshot from before ``time`` that is not an open transaction's."""
+        snapshot = self.reader.connection.snapshot
+        if self._raw is None or snapshot is None:
+            return False
+        return snapshot.since < time and not self.reader.connection.in_transaction
 
     def close(self) -> None:
         """Discard the unread rows, and release the reader."""
         self._waiting = []
         self._failure = None
+        self._close_spool()
         self._end()
 
     def __del__(self) -> None:
@@ -258,6 +270,7 @@ class Stream:
             return
         # The cursor was dropped half read. Skip the owner's callback, because garbage collection may run anywhere,
         # under any lock.
+        self._close_spool()
         raw, self._raw = self._raw, None
         if raw is not None:
             with suppress(apsw.Error):
@@ -269,6 +282,7 @@ class Stream:
         raw, self._raw = self._raw, None
         if raw is not None:
             raw.close(True)
+            self.reader.connection.set_progress_handler(None, id=Stream)
             self.reader.open -= 1
             self.reader.ended()
             self._owner.finished(self.reader)
@@ -317,7 +331,7 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
         raise
     finally:
         if read is not None:
-            clock.leave()
+            read.generator = clock.leave()
     complete = len(rows) < EAGER and failure is None
     if read is not None:
         read.complete = complete
@@ -386,6 +400,7 @@ class Readers:
     def __init__(self, pool: ReaderPool) -> None:
         self.lock = threading.RLock()
         self.home: Reader | None = None
+        self.chunked = False  # whether the running statement's rows will be fetched in parts, and may be very many
         self._pool = pool
         self._streams: weakref.WeakSet[Stream] = weakref.WeakSet()
         self._holder: weakref.ref[Holder] | None = None
@@ -456,7 +471,7 @@ class Readers:
             self._release(reader)
 
     def drain(self) -> None:
-        """Buffer the remaining rows of all half-read SELECTs. Raise OperationalError if one has too many rows."""
+        """Move the remaining rows of all half-read SELECTs to spools, so that no SELECT holds a snapshot."""
         for stream in list(self._streams):
             stream.drain()
 
@@ -464,58 +479,38 @@ class Readers:
         """Record the transaction that has opened a snapshot, or None when the snapshot is closed."""
         self._holder = None if transaction is None else weakref.ref(transaction)
 
-    def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
-        """Release the snapshots of old reads that prevent a reset of the WAL, and return the ones that were ended.
+    def free_snapshots(self, *, drain_before: float, end_before: float, stop: Callable[[], bool]) -> list[Snapshot]:
+        """Release the snapshots of old reads, as :meth:`ReaderPool.free_snapshots` says. Another thread calls this.
 
-        An autocommit SELECT that began before ``end_before`` is ended. One that began before ``drain_before`` buffers
-        all remaining rows at the next fetch. A transaction's snapshot from before ``end_before`` is ended only if
-        ``far_above`` is true, which means that the WAL is far above its size limit.
-
-        Another thread calls this method, without the lock. If the lock is taken, a statement is running, and nothing
-        is ended.
+        If a statement keeps the lock, nothing is released. No transaction has the turn while its Connection has a
+        snapshot, so no other writer waits for this work.
         """
-        if not self.lock.acquire(blocking=False):
+        if not (self._streams or self._holder) or not self.lock.acquire(timeout=_LOCK_TIMEOUT_SECONDS):
             return []
         try:
-            ended = self._end_selects(drain_before, end_before)
-            return [*ended, *self._end_transaction(end_before)] if far_above else ended
+            return self._free_snapshots(drain_before, end_before, stop)
         finally:
             self.lock.release()
 
-    def _end_selects(self, drain_before: float, end_before: float) -> list[Snapshot]:
+    def _free_snapshots(self, drain_before: float, end_before: float, stop: Callable[[], bool]) -> list[Snapshot]:
         # This is a separate function so that the references to streams die before the lock is released. Otherwise a
         # stream that the owner has dropped could be collected, and closed, while the owner runs a statement.
-        ended = []
         for stream in list(self._streams):
-            snapshot = stream.reader.connection.snapshot
-            if snapshot is None or not stream.autocommit:
-                continue
-            if snapshot.since < end_before:
-                stream.end(
-                    f"the SELECT was ended: it was half read for {monotonic() - snapshot.since:.0f} s"
-                    ' and kept the WAL from being reset, which is above its limit (OPTIONS["wal_limit"]); read it'
-                    " faster, or read it in parts"
-                )
-                ended.append(snapshot)
-            elif snapshot.since < drain_before:
-                stream.hurry()
-        return ended
-
-    def _end_transaction(self, end_before: float) -> list[Snapshot]:
+            if stream.is_older_than(drain_before):
+                stream.drain(stop)
         transaction = None if self._holder is None else self._holder()
         if transaction is None or (reader := transaction.reader) is None or reader.private:
             return []  # Ending the snapshot would undo writes to temporary or attached tables.
         snapshot = reader.connection.snapshot
         if snapshot is None or snapshot.since >= end_before:
             return []
-        why = (
+        for stream in list(self._streams):
+            if stream.reader is reader:
+                stream.drain(stop)
+        transaction.give_up(
             f"a transaction that had not written was open for {monotonic() - snapshot.since:.0f} s and kept the"
             ' WAL from being reset, which is far above its limit (OPTIONS["wal_limit"]); read less in one transaction'
         )
-        for stream in list(self._streams):
-            if stream.reader is reader:
-                stream.end(why)
-        transaction.give_up(why)
         return [snapshot]
 
     def release_idle_reader(self) -> None:
@@ -555,7 +550,7 @@ class Readers:
 
     def interrupt(self) -> None:
         """Abort the running reads. Another thread calls this method, without the lock."""
-        for reader in {self.home, *(stream.reader for stream in list(self._streams))}:
+        for reader in {self.home, *(stream.reader for stream in list(self._streams) if stream.has_reader)}:
             if reader is not None:
                 reader.connection.interrupt()
 

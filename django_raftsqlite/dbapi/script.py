@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from random import Random
 
 from ..exceptions import TransactionConflict
 from ..node.api import WriteSession
-from ..sqlite.entry import NewIds, Pinned, Result, Row, RowLock, Statement, new_packer, result_digest
+from ..sqlite.determinism.connections import Connection
+from ..sqlite.entry import NewIds, Pinned, Result, Row, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
-from ..sqlite.text import traits
+from ..sqlite.replay.execution import RowHash, hashing, run
+from ..sqlite.sql.classify import markers
+from ..sqlite.text import QUERIES, traits
 from .counting import Inserted
 
 LIMIT = 64 * 1024 * 1024
@@ -34,9 +36,10 @@ class Read:
     ``complete`` is true if the read ran to the end. ``code`` and ``kind`` come from the StatementError that ended the
     read, or are 0 and "". The rows of a small result are kept, since the application holds the rows anyway and most
     transactions are never rebased. A large result is kept as a running digest, so that memory stays bounded.
+    ``generator`` continues the random numbers of a half-read SELECT.
     """
 
-    __slots__ = ("_digest", "_kept", "code", "complete", "count", "kind", "statement")
+    __slots__ = ("_digest", "_kept", "code", "complete", "count", "generator", "kind", "statement")
 
     def __init__(self, statement: Statement, *, keep: bool = True) -> None:
         self.statement = statement
@@ -45,7 +48,8 @@ class Read:
         self.code = 0
         self.kind = ""
         self._kept: list[Row] | None = None
-        self._digest: Any = None if keep else _new()
+        self._digest = None if keep else RowHash()
+        self.generator: Random | None = None
 
     def add(self, rows: list[Row]) -> None:
         """Record further rows of the result."""
@@ -54,11 +58,8 @@ class Read:
             self._kept = rows
             return
         if self._digest is None:
-            self._digest = _new()
-            if self._kept is not None:
-                _fold(self._digest, self._kept)
-                self._kept = None
-        _fold(self._digest, rows)
+            self._digest, self._kept = RowHash(self._kept or ()), None
+        self._digest.add(rows)
 
     def failed(self, error: Exception) -> None:
         """Record the error that ended the read."""
@@ -74,9 +75,22 @@ class Read:
             self.code, self.kind = error.code, error.kind
         self.complete = True
 
+    @property
+    def rerun(self) -> Statement:
+        """The statement whose outcome :meth:`same` compares."""
+        # One more row than a complete result had shows whether the result has grown.
+        return hashing(self.statement, self.count + self.complete) if self._is_large else self.statement
+
+    @property
+    def _is_large(self) -> bool:
+        sql = self.statement.sql
+        return self.count >= KEPT_ROWS and traits(sql).verb in QUERIES and not markers(sql)  # locks need the rows
+
     def same(self, outcome: Result | StatementError) -> bool:
-        """Return whether a rerun's ``outcome`` matches the original error, or the rows originally fetched."""
-        return self.same_failure(outcome) if isinstance(outcome, StatementError) else self.same_rows(outcome.rows)
+        """Return whether the ``outcome`` of :attr:`rerun` matches the original error, or the rows that were read."""
+        if isinstance(outcome, StatementError):
+            return self.same_failure(outcome)
+        return not self.kind and outcome.rows == [self._answer()] if self._is_large else self.same_rows(outcome.rows)
 
     def same_failure(self, error: StatementError) -> bool:
         """Return whether the original read raised ``error`` before any row."""
@@ -86,17 +100,10 @@ class Read:
         """Return whether ``rows``, from a rerun, match the original result. Rows never fetched are not compared."""
         if self.kind or len(rows) < self.count or (self.complete and len(rows) != self.count):
             return False
-        again = _new()
-        _fold(again, rows[: self.count])
-        return bool(again.digest() == self._answer())
+        return RowHash(rows[: self.count]).row() == self._answer()
 
-    def _answer(self) -> bytes:
-        digest = self._digest
-        if digest is None:
-            digest = _new()
-            _fold(digest, self._kept or [])
-        answer: bytes = digest.digest()
-        return answer
+    def _answer(self) -> Row:
+        return (self._digest or RowHash(self._kept or ())).row()
 
 
 @dataclass(slots=True, eq=False)
@@ -187,11 +194,16 @@ class Script:
         ignored = first if not reads and isinstance(first, Read) else None
         for start in range(0, len(chosen), _TOGETHER):
             items = chosen[start : start + _TOGETHER]
-            outcomes = session.repeat([item.statement for item in items])
+            outcomes = session.repeat([item.rerun if isinstance(item, Read) else item.statement for item in items])
             for place, item in enumerate(items):
                 if place >= len(outcomes) or not (item is ignored or item.same(outcomes[place])):
                     self.failed = item.statement.sql
                     raise _conflict(item.statement.sql, "would now give a different result")
+
+    def holds_on(self, reader: Connection) -> bool:
+        """Return whether a script without writes gives the same results in the snapshot that ``reader`` has open."""
+        reads = (item for item in self._items if isinstance(item, Read) and _is_query(item))
+        return self.repeatable and all(read.same(_outcome(reader, read.rerun)) for read in reads)
 
     def add(self, item: Read | Step) -> None:
         """Append an item to the script."""
@@ -211,6 +223,13 @@ def _is_query(item: Read | Step) -> bool:
     return isinstance(item, Read) and traits(item.statement.sql).verb not in {"SAVEPOINT", "RELEASE", "ROLLBACK"}
 
 
+def _outcome(reader: Connection, statement: Statement) -> Result | StatementError:
+    try:
+        return run(reader, statement)
+    except Exception as error:
+        return convert_error(error)
+
+
 def _size(statement: Statement) -> int:
     parameters = statement.parameters
     values = parameters.values() if isinstance(parameters, dict) else parameters or ()
@@ -224,12 +243,3 @@ def _conflict(sql: str, why: str) -> TransactionConflict:
         f"another transaction was committed since this one began, and one of this transaction's statements {why}: "
         f"{shown!r}; the transaction was rolled back and can be retried as a whole"
     )
-
-
-def _new() -> Any:
-    return hashlib.blake2b(digest_size=16)
-
-
-def _fold(digest: Any, rows: list[Row]) -> None:
-    # Pack row by row, so that the digest does not depend on how many rows were fetched at a time.
-    digest.update(b"".join(map(new_packer().pack, rows)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 
 from ...common.clock import monotonic
@@ -16,25 +17,22 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 CHECK_INTERVAL_SECONDS = 5.0
 MAX_AGE_SECONDS = 60.0
-"""The age at which a partly read SELECT in autocommit must release its snapshot, if the WAL is too large.
-
-The next fetch then buffers the remaining rows. If no fetch comes, the SELECT is ended at twice this age.
-"""
+"""The age at which a partly read SELECT moves its unread rows to a temporary file, if the WAL is too large."""
 
 FAR_ABOVE = 4
 """The multiple of the WAL's size limit at which stronger measures begin.
 
-Above that size, a checkpoint blocks writes for longer while waiting for readers, and long-running read-only
-transactions are ended too.
+Above that size, a checkpoint blocks writes for longer while waiting for readers, young SELECTs release their
+snapshots too, and so do read-only transactions of twice MAX_AGE_SECONDS.
 """
 
 
 class SnapshotWatch:
-    """A thread that ends this process's long-running reads while the -wal file exceeds ``limit`` bytes.
+    """A thread that frees the snapshots of this process's long-running reads while the -wal file exceeds ``limit``.
 
     SQLite cannot reset the WAL while a read holds an old snapshot. At first, only SELECTs in autocommit are affected.
-    A read-only transaction is logged once, and ended when the -wal file exceeds FAR_ABOVE times the limit. The thread
-    never waits for an application thread: a reader that is in use is skipped until the next check.
+    A read-only transaction is logged once, and loses its snapshot when the -wal file exceeds FAR_ABOVE times the
+    limit. Setting a SELECT's rows aside can take long, so a second thread does that while the periodic work goes on.
 
     A read counts as long-running after ``old`` seconds, and a check runs every ``every`` seconds. ``also`` is called
     before each check, for the process's other periodic work.
@@ -60,31 +58,39 @@ class SnapshotWatch:
         self._warned_at: float | None = None
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"raftsqlite-snapshots {path.name}", daemon=True)
+        self._checker: threading.Thread | None = None
 
     def start(self) -> None:
         """Start the thread."""
         start_thread(self._thread)
 
     def close(self) -> None:
-        """End the thread."""
+        """End the threads."""
         self._stop.set()
         if self._thread.is_alive():
             self._thread.join()
+        if self._checker is not None:
+            self._checker.join()
+
+    def _wal_bytes(self) -> int:
+        try:
+            return self._wal.stat().st_size
+        except OSError:
+            return 0
 
     def check(self) -> None:
-        """End or log long-running reads if the WAL exceeds the limit. The thread calls this every few seconds."""
-        try:
-            size = self._wal.stat().st_size
-        except OSError:
-            return
+        """Free or log the snapshots of long-running reads if the WAL exceeds the limit."""
+        size, now = self._wal_bytes(), monotonic()
         if size <= self._limit:
             return
-        now = monotonic()
+        drain_before, end_before = now - self._old, -inf
+        if size > FAR_ABOVE * self._limit:
+            drain_before, end_before = now - min(self._old, self._every), now - 2 * self._old
         for ended in self._pool.free_snapshots(
-            drain_before=now - self._old, end_before=now - 2 * self._old, far_above=size > FAR_ABOVE * self._limit
+            drain_before=drain_before, end_before=end_before, stop=self._stop.is_set
         ):
             logger.warning(
-                "ended a read that was open for %.0f s and kept the WAL of %s from being reset: %s",
+                "ended a snapshot that was open for %.0f s and kept the WAL of %s from being reset: %s",
                 now - ended.since,
                 self._path,
                 shortened(ended.reader),
@@ -102,8 +108,18 @@ class SnapshotWatch:
     @outlives_shortages
     def _run(self) -> None:
         while not self._stop.wait(self._every):
-            try:
-                self._also()
-                self.check()
-            except Exception:
-                logger.exception("the periodic check of %s and its old readers failed", self._path)
+            self._logging_errors(self._tick)
+
+    def _tick(self) -> None:
+        self._also()
+        if self._wal_bytes() > self._limit and not (self._checker and self._checker.is_alive()):
+            name = f"raftsqlite-spool {self._path.name}"
+            checker = threading.Thread(target=self._logging_errors, args=(self.check,), name=name, daemon=True)
+            start_thread(checker)
+            self._checker = checker
+
+    def _logging_errors(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception:
+            logger.exception("the periodic check of %s and its old readers failed", self._path)

@@ -23,18 +23,22 @@ _moment = _Moment()
 _system_random = random.SystemRandom()
 
 
-def enter(clock_ms: int, seed: int) -> None:
-    """Make this thread's statements see ``clock_ms`` (wall clock, ms since the epoch) and ``seed``."""
+def enter(clock_ms: int, seed: int, generator: random.Random | None = None) -> None:
+    """Make this thread's statements see ``clock_ms`` (wall clock, ms since the epoch) and ``seed``.
+
+    A half-read statement continues with the ``generator`` that :func:`leave` returned.
+    """
     _moment.clock = clock_ms
     _moment.seed = seed
-    _moment.generator = None
+    _moment.generator = generator
 
 
-def leave() -> None:
-    """Return this thread to real time and real randomness."""
+def leave() -> random.Random | None:
+    """Return this thread to real time and real randomness. Return the statement's generator, if it has used one."""
     _moment.clock = None
     _moment.seed = None
-    _moment.generator = None
+    used, _moment.generator = _moment.generator, None
+    return used
 
 
 def now_ms() -> int:

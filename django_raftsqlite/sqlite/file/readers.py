@@ -19,7 +19,7 @@ from ..sql.direct_writes import KnownSchema
 class Borrower(Protocol):
     """A user of pooled connections, which may leave SELECTs partly read."""
 
-    def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool) -> list[Snapshot]:
+    def free_snapshots(self, *, drain_before: float, end_before: float, stop: Callable[[], bool]) -> list[Snapshot]:
         """Free the snapshots of this borrower's old, partly read SELECTs, which block checkpoints.
 
         :meth:`ReaderPool.free_snapshots` explains the arguments and the result.
@@ -97,24 +97,24 @@ class ReaderPool:
         with self._registry:
             return min((snapshot for each in self._opened if (snapshot := each.snapshot) is not None), default=None)
 
-    def free_snapshots(self, *, drain_before: float, end_before: float, far_above: bool = False) -> list[Snapshot]:
-        """Free the snapshots of old reads, which block checkpoints. Return the snapshots of the aborted reads.
+    def free_snapshots(
+        self, *, drain_before: float, end_before: float, stop: Callable[[], bool] = lambda: False
+    ) -> list[Snapshot]:
+        """Free the snapshots of old reads, which block checkpoints. Return those that transactions have lost.
 
-        In autocommit mode, a partly read SELECT that began before ``drain_before`` (a `monotonic()` time) is read to
-        completion at the next fetch. One that began before ``end_before`` is aborted, and the next fetch fails. If
-        the WAL is ``far_above`` its size limit, transactions that began before ``end_before`` and have not written
-        are aborted too, and fail at the next read.
+        A partly read SELECT outside a transaction's snapshot moves its unread rows to a temporary file if it began
+        before ``drain_before`` (a `monotonic()` time). A transaction that has not written loses a snapshot from
+        before ``end_before``, after its SELECTs have done the same.
 
-        Any thread may call this method, which never waits for another thread.
+        Any thread may call this method. It takes as long as reading those rows, unless ``stop()`` ends the SELECTs.
         """
         with self._registry:
             borrowers = list(self._borrowers)
         return [
             snapshot
             for borrower in borrowers
-            for snapshot in borrower.free_snapshots(
-                drain_before=drain_before, end_before=end_before, far_above=far_above
-            )
+            if not stop()
+            for snapshot in borrower.free_snapshots(drain_before=drain_before, end_before=end_before, stop=stop)
         ]
 
     def release(self, connection: apsw.Connection, *, reuse: bool = True) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import islice
 
 import apsw
 
 from ..determinism import clock
 from ..determinism.connections import Connection
-from ..entry import Column, Parameters, Result, Statement
+from ..entry import Column, Parameters, Result, Row, Statement, new_packer
 from ..errors import MISSING, MISSING_COLLATION, StatementError, convert_error
 from ..tables import forget_own_statistics
 from ..text import MAX_CACHED_LENGTH, QUERIES, traits
@@ -24,6 +27,34 @@ _RESULTS = frozenset(
 _EXTENDED_RESULTS = frozenset({apsw.SQLITE_CORRUPT_VTAB, apsw.SQLITE_LOCKED_VTAB})
 # Exceptions that a user function raises because of the machine or the stack depth, not because of the arguments.
 _MACHINE = (MemoryError, RecursionError, OSError, ImportError, SystemError)
+_HASHING = b"hash the rows:"  # longer than a result's digest, in whose place it stands
+
+
+class RowHash:
+    """A running hash of rows, which does not depend on how many rows are added at a time."""
+
+    def __init__(self, rows: Iterable[Row] = ()) -> None:
+        self._hash = hashlib.blake2b(digest_size=16)
+        self._count = 0
+        self.add(rows)
+
+    def add(self, rows: Iterable[Row]) -> None:
+        """Add further rows."""
+        for packed in map(new_packer().pack, rows):
+            self._hash.update(packed)
+            self._count += 1
+
+    def row(self) -> Row:
+        """Return the number of the rows, and their hash."""
+        return self._count, self._hash.digest()
+
+
+def hashing(query: Statement, limit: int) -> Statement:
+    """Return a query whose only row is the :class:`RowHash` of the first ``limit`` rows of ``query``.
+
+    A rebase compares a large result in this way without holding it in memory. No such statement enters the log.
+    """
+    return query._replace(expect=_HASHING + str(limit).encode())
 
 
 def run(connection: Connection, statement: Statement) -> Result:
@@ -52,8 +83,11 @@ def run(connection: Connection, statement: Statement) -> Result:
                 described.append(cursor.get_description())
             except apsw.ExecutionCompleteError:
                 described.append(describe(connection, sql, parameters))
-        # Fetch all rows, because SQLite runs a statement only as far as the rows are fetched.
-        rows = cursor.fetchall()
+        if query and statement.expect is not None and statement.expect.startswith(_HASHING):
+            rows = [RowHash(islice(cursor, int(statement.expect.removeprefix(_HASHING)))).row()]
+            cursor.close(True)
+        else:  # Fetch all rows, because SQLite runs a statement only as far as the rows are fetched.
+            rows = cursor.fetchall()
     except BaseException:
         cursor.close(True)  # otherwise the statement stays active for as long as the traceback is referenced
         raise

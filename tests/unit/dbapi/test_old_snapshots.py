@@ -10,11 +10,11 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import reading
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.old_readers import FAR_ABOVE, SnapshotWatch
 from tests.support.direct_node import DirectNode
+from tests.support.nodes import eventually
 
 ROWS = 1000
 SELECT = "SELECT a FROM t ORDER BY id"
@@ -28,16 +28,15 @@ def table(connection: dbapi.Connection) -> None:
     connection.execute(FILL)
 
 
-def hurry(node: DirectNode) -> None:
+def drain(node: DirectNode) -> None:
     """As when all of them are old."""
     assert node.readers.free_snapshots(drain_before=time.monotonic() + 1, end_before=0.0) == []
 
 
-def end(node: DirectNode, *, far_above: bool = False) -> list[str]:
-    """As when all of them are very old; what was ended."""
+def end(node: DirectNode) -> list[str]:
+    """As when all of them are very old, and the WAL is far above its limit; what was ended."""
     later = time.monotonic() + 1
-    ended = node.readers.free_snapshots(drain_before=later, end_before=later, far_above=far_above)
-    return [snapshot.reader for snapshot in ended]
+    return [snapshot.reader for snapshot in node.readers.free_snapshots(drain_before=later, end_before=later)]
 
 
 def test_a_read_to_the_end_leaves_no_snapshot(node: DirectNode, connection: dbapi.Connection) -> None:
@@ -77,57 +76,24 @@ def test_the_oldest_of_all_snapshots_is_known(node: DirectNode, connect: Callabl
     assert node.readers.oldest_snapshot() is None
 
 
-def test_an_old_select_is_read_to_its_end_at_its_next_fetch(node: DirectNode, connection: dbapi.Connection) -> None:
-    """Its rows are those of its snapshot, whatever is written meanwhile."""
+def test_another_thread_sets_the_rows_of_an_old_select_aside(node: DirectNode, connection: dbapi.Connection) -> None:
+    """Its rows are those of its snapshot, whatever is written meanwhile, and however late they are fetched."""
     cursor = connection.execute(SELECT)
     assert cursor.fetchone() == (1,)
-    hurry(node)
-    assert node.readers.oldest_snapshot() is not None
-    got = [row[0] for row in cursor.fetchmany(300)]
-    assert node.readers.oldest_snapshot() is None
-    connection.execute("DELETE FROM t")
-    got += [row[0] for row in cursor.fetchall()]
-    assert got == list(range(2, ROWS + 1))
-
-
-def test_an_old_select_with_too_many_rows_ends_with_an_error(
-    node: DirectNode, connection: dbapi.Connection, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Memory is not for all of it; nobody takes the rows that were read for all there are."""
-    monkeypatch.setattr(reading, "DRAIN_LIMIT", 300)
-    cursor = connection.execute(SELECT)
-    hurry(node)
-    got = []
-    with pytest.raises(OperationalError, match=r"kept the WAL .*wal_limit.*more than 300 rows"):
-        got.extend(iter(cursor.fetchone, None))
-    assert got == [(number,) for number in range(1, reading.EAGER + 300 + 1)]
-    assert node.readers.oldest_snapshot() is None
-    assert connection.execute("SELECT count(*) FROM t").fetchall() == [(ROWS,)]
-
-
-def test_a_select_that_nobody_reads_any_more_is_ended_by_another_thread(
-    node: DirectNode, connection: dbapi.Connection
-) -> None:
-    """A half-read iterator() that is kept somewhere; its next fetch says what happened."""
-    cursor = connection.execute(SELECT)
-    ended: list[str] = []
-    thread = threading.Thread(target=lambda: ended.extend(end(node)))
+    thread = threading.Thread(target=drain, args=(node,))
     thread.start()
     thread.join()
-    assert ended == [SELECT]
     assert node.readers.oldest_snapshot() is None
-    assert len(cursor.fetchmany(reading.EAGER)) == reading.EAGER
-    with pytest.raises(OperationalError, match=r"half read for \d+ s .*wal_limit"):
-        cursor.fetchone()
-    assert len(connection.execute(SELECT).fetchall()) == ROWS
+    connection.execute("DELETE FROM t")
+    assert end(node) == []
+    assert [a for (a,) in cursor] == list(range(2, ROWS + 1))
 
 
 def test_a_transaction_is_not_touched(node: DirectNode, connection: dbapi.Connection) -> None:
     """What it reads must stay one state to its end."""
     connection.execute("BEGIN")
     cursor = connection.execute(SELECT)
-    hurry(node)
-    assert end(node) == []
+    drain(node)
     assert len(cursor.fetchall()) == ROWS
     assert node.readers.oldest_snapshot() is not None
     connection.execute("COMMIT")
@@ -144,13 +110,12 @@ def begin_to_read(connection: dbapi.Connection) -> dbapi.Cursor:
 def test_far_above_the_limit_a_transaction_that_reads_gives_its_snapshot_up(
     node: DirectNode, connection: dbapi.Connection
 ) -> None:
-    """It never reads a second state: what it would read next fails, and so does all up to its ROLLBACK."""
+    """Its SELECT goes on. If what it has read has changed, its next read fails, and so does all up to ROLLBACK."""
     cursor = begin_to_read(connection)
-    assert end(node, far_above=True) == ["a transaction that has not written"]
+    assert end(node) == ["a transaction that has not written"]
     assert node.readers.oldest_snapshot() is None
-    assert len(cursor.fetchmany(reading.EAGER)) == reading.EAGER
-    with pytest.raises(OperationalError, match=r"open for \d+ s .*wal_limit"):
-        cursor.fetchone()
+    node.foreign("UPDATE t SET a = 0 WHERE id = 999")
+    assert [a for (a,) in cursor] == list(range(1, ROWS + 1))
     for sql in ("SELECT 1", SELECT, "DELETE FROM t"):
         with pytest.raises(TransactionConflict, match=r"open for \d+ s .*wal_limit.*retr"):
             connection.execute(sql)
@@ -164,8 +129,8 @@ def test_a_transaction_whose_snapshot_was_given_up_may_end_as_it_is(
 ) -> None:
     """All that it has read is of one state."""
     begin_to_read(connection)
-    assert len(end(node, far_above=True)) == 1
-    assert end(node, far_above=True) == []
+    assert len(end(node)) == 1
+    assert end(node) == []
     connection.commit()
     assert not connection.in_transaction
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(ROWS,)]
@@ -177,7 +142,7 @@ def test_a_write_after_a_snapshot_was_given_up_goes_on_if_all_is_as_it_was_read(
 ) -> None:
     connection.execute("BEGIN")
     assert connection.execute("SELECT a FROM t WHERE id = 1").fetchall() == [(1,)]
-    end(node, far_above=True)
+    end(node)
     connect().execute(f"UPDATE t SET a = 7 WHERE id = {1 if changed else 2}")
     if changed:
         with pytest.raises(TransactionConflict, match="would now give a different result"):
@@ -195,9 +160,9 @@ def test_a_transaction_that_writes_or_is_young_is_left_alone(
 ) -> None:
     connection.execute("BEGIN")
     connection.execute("SELECT a FROM t WHERE id = 1").fetchall()
-    assert node.readers.free_snapshots(drain_before=0.0, end_before=0.0, far_above=True) == []
+    assert node.readers.free_snapshots(drain_before=0.0, end_before=0.0) == []
     connection.execute("UPDATE t SET a = 0 WHERE id = 1")
-    assert end(node, far_above=True) == []
+    assert end(node) == []
     connection.commit()
     assert connect().execute("SELECT a FROM t WHERE id = 1").fetchall() == [(0,)]
 
@@ -208,7 +173,7 @@ def test_a_transaction_with_tables_of_its_own_is_left_alone(node: DirectNode, co
     connection.execute("BEGIN")
     connection.execute("SELECT a FROM t WHERE id = 1").fetchall()
     connection.execute("INSERT INTO own VALUES (1)")
-    assert end(node, far_above=True) == []
+    assert end(node) == []
     connection.commit()
     assert connection.execute("SELECT x FROM own").fetchall() == [(1,)]
 
@@ -225,21 +190,20 @@ def test_a_connection_at_work_is_left_alone(node: DirectNode, connection: dbapi.
     assert len(cursor.fetchall()) == ROWS
 
 
-def test_selects_are_ended_only_while_the_wal_is_above_its_limit(
+def test_snapshots_are_freed_only_while_the_wal_is_above_its_limit(
     node: DirectNode, connection: dbapi.Connection, config: NodeConfig, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Old readers do no harm else. What is ended, and what is not, is named in the log once."""
     cursor = connection.execute(SELECT)
     SnapshotWatch(node.readers, config.name, 2**40, old=0.0).check()
-    assert not caplog.records
+    assert node.readers.oldest_snapshot() is not None
     watch = SnapshotWatch(node.readers, config.name, 1, old=0.0)
     watch.check()
-    assert [SELECT in record.message for record in caplog.records] == [True]
-    with pytest.raises(OperationalError, match="wal_limit"):
-        cursor.fetchall()
+    assert node.readers.oldest_snapshot() is None
+    assert len(cursor.fetchall()) == ROWS
     connection.execute("BEGIN")
     connection.execute("SELECT count(*) FROM t").fetchall()
-    caplog.clear()
+    assert not caplog.records
     size = (config.name.with_name(config.name.name + "-wal")).stat().st_size
     above = SnapshotWatch(node.readers, config.name, size - 1, old=0.0)
     above.check()
@@ -247,40 +211,65 @@ def test_selects_are_ended_only_while_the_wal_is_above_its_limit(
     assert ["a transaction that has not written" in record.message for record in caplog.records] == [True]
     assert connection.execute("SELECT count(*) FROM t").fetchall() == [(ROWS,)]
     SnapshotWatch(node.readers, config.name, size // FAR_ABOVE - 1, old=0.0).check()
+    node.foreign("DELETE FROM t")
     with pytest.raises(TransactionConflict, match="wal_limit"):
         connection.execute("SELECT count(*) FROM t")
 
 
-def test_threads_read_while_their_selects_are_ended(
+def test_far_above_the_limit_a_young_select_gives_its_snapshot_up_too(
+    node: DirectNode, connection: dbapi.Connection, config: NodeConfig
+) -> None:
+    cursor = connection.execute(SELECT)
+    size = (config.name.with_name(config.name.name + "-wal")).stat().st_size
+    SnapshotWatch(node.readers, config.name, size - 1, every=0.0).check()
+    assert node.readers.oldest_snapshot() is not None
+    SnapshotWatch(node.readers, config.name, size // FAR_ABOVE - 1, every=0.0).check()
+    assert node.readers.oldest_snapshot() is None
+    assert len(cursor.fetchall()) == ROWS
+
+
+def test_a_select_that_takes_for_ever_delays_neither_the_periodic_work_nor_the_end_of_the_node(
+    node: DirectNode, connection: dbapi.Connection, config: NodeConfig
+) -> None:
+    ticks = []
+    cursor = connection.execute(
+        "WITH RECURSIVE c(x) AS (SELECT 1 UNION SELECT x + 1 FROM c) SELECT x FROM c WHERE x < 999"
+    )
+    watch = SnapshotWatch(node.readers, config.name, 1, old=0.0, every=0.01, also=lambda: ticks.append(1))
+
+    def is_at_work() -> bool:
+        if not connection.lock.acquire(blocking=False):
+            return True
+        connection.lock.release()
+        return False
+
+    watch.start()
+    try:
+        eventually(is_at_work, "the rows are being set aside")
+        ticks.clear()
+        eventually(lambda: len(ticks) > 2, "the periodic work goes on")
+    finally:
+        watch.close()
+    with pytest.raises(OperationalError, match="interrupted"):
+        cursor.fetchall()
+    assert connection.execute(f"{COUNT} SELECT count(*) FROM c, t").fetchall() == [(ROWS * ROWS,)]
+
+
+def test_threads_read_while_their_rows_are_set_aside(
     node: DirectNode, connect: Callable[..., dbapi.Connection]
 ) -> None:
-    """Each gets all rows in order, or the error after a part of them; never a gap."""
+    """Each gets all rows in order."""
     stop = threading.Event()
-    wrong: list[object] = []
-    complete: list[int] = []
+    complete: list[bool] = []
 
     def read() -> None:
         connection = connect()
         for _ in range(40):
-            got = []
-            try:
-                got.extend(row[0] for row in connection.execute(SELECT))
-                expected = ROWS
-            except OperationalError as error:
-                if "wal_limit" not in str(error):
-                    wrong.append(error)
-                expected = len(got)
-            except BaseException as error:
-                wrong.append(error)
-                return
-            if got != list(range(1, expected + 1)):
-                wrong.append(got)
-            complete.append(len(got))
+            complete.append([a for (a,) in connection.execute(SELECT)] == list(range(1, ROWS + 1)))
 
     def harass() -> None:
         while not stop.is_set():
-            hurry(node)
-            end(node)
+            drain(node)
 
     threads = [threading.Thread(target=read) for _ in range(3)]
     harasser = threading.Thread(target=harass)
@@ -290,6 +279,5 @@ def test_threads_read_while_their_selects_are_ended(
         thread.join()
     stop.set()
     harasser.join()
-    assert wrong == []
-    assert len(complete) == 120
+    assert complete == [True] * 120
     assert node.readers.oldest_snapshot() is None

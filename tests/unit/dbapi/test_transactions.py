@@ -10,7 +10,7 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import reading, script
+from django_raftsqlite.dbapi import script
 from django_raftsqlite.dbapi.freshness import LOCAL, Freshness
 from django_raftsqlite.exceptions import (
     CommitOutcomeUnknown,
@@ -283,21 +283,6 @@ def test_a_half_read_select_is_compared_to_its_end(db: dbapi.Connection, node: D
         else:
             db.execute("UPDATE number SET i = i WHERE i = 1")
         db.rollback()
-
-
-def test_too_many_rows_to_drain_is_an_error_that_names_the_limit(
-    db: dbapi.Connection, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Memory is bounded; the transaction goes on and the SELECT can be read on."""
-    monkeypatch.setattr(reading, "DRAIN_LIMIT", 300)
-    db.execute("BEGIN")
-    cursor = db.execute("SELECT i FROM number ORDER BY i")
-    assert cursor.fetchone() == (1,)
-    with pytest.raises(OperationalError, match="300 rows"):
-        db.execute("INSERT INTO note VALUES (1)")
-    assert [i for (i,) in cursor] == list(range(2, 1001))
-    db.execute("INSERT INTO note VALUES (1)")
-    db.execute("COMMIT")
 
 
 def test_a_script_that_is_too_long_is_a_conflict_only_when_the_state_moved(
