@@ -26,7 +26,7 @@ The package has four parts. The modules in this folder are those that Django or 
 **Operation** is what an operator runs or looks at.
 
 - ``management`` has the commands, ``backups`` takes and restores backups, ``copying`` copies rows between databases,
-  and ``machines`` changes the members.
+  ``assessing`` finds what a move would lose, and ``machines`` changes the members.
 - ``admin``, ``health_check``, ``metrics``, ``status``, ``urls``, ``verdict`` and ``views`` show a cluster's state.
 """
 
