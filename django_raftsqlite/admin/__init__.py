@@ -1,4 +1,8 @@
-"""The page ``Raft`` in the Django admin: one glance at the group, and buttons."""
+"""The page ``Raft`` in the Django admin: one glance at the group, and buttons.
+
+The server draws the page: ``picture`` says in words what a status means, ``charts`` draws the curves, and ``actions``
+has a row for each button. The page's script only replaces what differs, so that the focus stays where it is.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,19 @@
-"""Taking, storing and restoring backups, bringing single rows back, and copying rows between databases."""
+"""Taking, storing and restoring backups, bringing single rows back, and copying rows between databases.
+
+docs/design/storage.md has the design. These rules span several modules:
+
+- A backup is checked with ``quick_check`` and read back before its manifest is written. A restore checks the SHA-256
+  and runs ``integrity_check``. ``--keep`` leaves an archive without any backup alone.
+- A rebuilt database records its source as the id of a backup that does not exist, which needs no new kind of entry.
+  A standalone node without a port that takes over a plain copy counts as another database.
+- A digest covers all earlier entries, so the last comparison of a replay decides. A leader that diverged for a moment
+  thus blocks no later restore. An entry has no digest if a release before 0.3.0 archived it, or if the leader no
+  longer had the digest in memory.
+- An abort may lie far behind its entry. So a restore to a moment searches for aborts up to the next backup, unless
+  the local node knows that there is none.
+- A time behind the end of an earlier archive is accepted only if the later archive shows no write until then.
+- A site's databases are restored after all their states are checked, and the uploads before the rows that name them.
+- A drill checks only the newest two backups, and fails if the newest is older than the current archive. It calls the
+  archive stopped if that still lacks the node's writes after two intervals. Without a node, it works in ``TMPDIR``,
+  only notices an archive that ends before the newest backup, and records no result.
+"""

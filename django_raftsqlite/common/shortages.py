@@ -1,4 +1,9 @@
-"""Recognition of a lack of file descriptors, threads or memory, and the means for a thread to outlive one."""
+"""Recognition of a lack of file descriptors, threads or memory, and the means for a thread to outlive one.
+
+No shortage ends a service for good. The host keeps a share of its descriptors from attached processes, which try
+again until their timeout. Helper threads begin their work again after a pause. The loop thread and the apply thread
+retry what is safe to repeat. After any other shortage their state is unreliable, so the node fails and is reopened.
+"""
 
 from __future__ import annotations
 

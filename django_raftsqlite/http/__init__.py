@@ -21,6 +21,10 @@ A request goes through these files::
     copies         downloads and loads the database as a file
 
 ``limits`` has the sizes above which a request is refused.
+
+A queued request is rehearsed too, before the server responds. If one of its statements exceeds a limit, the others
+are still queued, unless the request has ``?transaction``. A request counts only if its whole body arrives. Every
+response is marked ``private, no-store``. Few passwords are checked at a time, and further ones get status 503.
 """
 
 __all__: list[str] = []

@@ -38,6 +38,7 @@ While all members have this much, small writes are not checked, and the disk is 
 SMALL_BYTES = MIB
 
 MEASURE_SECONDS = 2.0
+"""The usual interval between two measurements of the free space."""
 MEASURE_TIGHT_SECONDS = 0.1
 """The interval between disk measurements while entries are being applied and the disk is short of AMPLE_BYTES."""
 SAMPLE_SECONDS = 7.0

@@ -9,6 +9,7 @@ from pathlib import Path
 from .members import Members
 
 LINGER_SECONDS = 0.008
+"""In a burst of writes, the members that no commit needs get their entries at this interval."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from ...sqlite.replay.aborts import Cause, Work
 
 FIRST_PAUSE_SECONDS = 0.5
 MAX_PAUSE_SECONDS = 30.0
+"""The longest pause between two attempts to apply the entry. The pause grows with each failure."""
 
 
 @dataclass(frozen=True, slots=True)

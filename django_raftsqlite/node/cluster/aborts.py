@@ -1,4 +1,4 @@
-"""The protocol by which the members agree to abort a request that no member can apply (docs/adr/0013)."""
+"""The protocol by which the members agree to abort a request that no member can apply (ADR 13)."""
 
 from __future__ import annotations
 

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 
 IDLE_VERSIONS = 10_000
 IDLE_MILLISECONDS = 3_600_000
+"""The origin of a killed process is forgotten when it has been idle for this long, and for IDLE_VERSIONS commits."""
 PARTS_IDLE_MILLISECONDS = 300_000
+"""The parts of an unfinished large transaction are deleted this long after the last one arrived."""
 SENDING_SECONDS = 1.0  # the longest gap between two parts of a large transaction that is still being sent
 
 

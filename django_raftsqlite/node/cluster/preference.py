@@ -38,6 +38,7 @@ They set how long a voter must be healthy before receiving the leadership, at fi
 because the preferred machine leads the main cluster, and so has already shown that it can lead.
 """
 SHORT_TENURE_SECONDS = 600.0
+"""A voter that loses the leadership within this time must be healthy for twice as long before it leads again."""
 LAG_SECONDS = 2.0
 """The time, in seconds, within which a voter must apply a committed entry to count as healthy."""
 HANDOVER_TIMEOUT_SECONDS = 60.0

@@ -16,6 +16,7 @@ from .visibility import Visibility
 LONG_SECONDS = 0.8
 """The time by which the other members have reported that they are applying the same entry."""
 MAX_DELAY_SECONDS = 10.0
+"""The longest time for which a member that is ready to commit a long entry waits for the others."""
 POLL_SECONDS = 0.01
 
 

@@ -14,6 +14,7 @@ SAMPLE_INTERVAL_SECONDS = 0.25
 SAMPLE_LIFE_SECONDS = 60.0
 SLOW_SECONDS = 0.05
 SLOW_FACTOR = 4
+"""Reads are slow if they usually wait longer than SLOW_SECONDS, and this many times as long as on most others."""
 PERSIST_SECONDS = 4 * REPORT_INTERVAL_SECONDS
 """How long a node must be slower than the others. By then their reports show a delay that began everywhere."""
 

@@ -162,8 +162,8 @@ Do it on the most up-to-date surviving node. This one has log entries up to {las
 committed count as committed.
 
 {_about(running)}\
-The former members must not keep running: stop them, delete their database files and directories, and start them
-with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters automatically.
+The former members must not keep running: stop them, move their database files and directories aside, and start
+them with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters automatically.
 """
     if fail_request and done:
         return Plan(config, others, f"{text}\nThe outcome of log entry {done} has already been decided.\n")

@@ -91,7 +91,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     pysyncobj provides the handlers of votes and append_entries, the election timer, the counting of the commit index
     and the step-down of a leader without a quorum. This class replaces the rest (the codes refer to
-    docs/consensus.md):
+    tests/cluster/README.md):
 
     - the log
     - sending: a lagging peer is not flooded (R17, R18, R20)

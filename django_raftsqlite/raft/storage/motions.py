@@ -1,4 +1,4 @@
-"""Motions: log entries by which the cluster changes how an earlier, committed entry is applied (docs/adr/0013).
+"""Motions: log entries by which the cluster changes how an earlier, committed entry is applied (ADR 13).
 
 This module does no I/O.
 """

@@ -1,4 +1,4 @@
-"""Requests that the cluster has aborted because no member could apply them (docs/adr/0013)."""
+"""Requests that the cluster has aborted because no member could apply them (ADR 13)."""
 
 from __future__ import annotations
 
