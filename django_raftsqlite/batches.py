@@ -70,6 +70,11 @@ def execute(
 
     Raises django.db's exceptions, and TransactionManagementError within ``atomic()``, since the call would wait for
     the end of that block.
+
+    Any statement for ``cursor.execute()`` works, but only a plain INSERT, UPDATE or DELETE fits in one request. A
+    batch with a subquery, or for a table with triggers, keeps its place but runs as an ordinary transaction. Without
+    ``atomic``, it then runs one statement at a time. After a timeout or an outage, the rest fail with Unavailable.
+    The results hold values as SQLite stores them.
     """
     connection = connections[using]
     asked = _asked(connection, statements)

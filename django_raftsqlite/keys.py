@@ -114,6 +114,9 @@ class Namespace:
     A value is None, text, bytes, a number, a boolean, or lists and dicts that JSON can hold. ``ttl`` (seconds or a
     timedelta) is how long a key lives, by the cluster's clock. The methods raise DataError for a key or value that
     is too long, and the usual errors of the database.
+
+    A value has at most 1 MiB, and a key 1,000 bytes. A namespace's name has at most 100 bytes, and no ``/``. Tuples
+    come back as lists, and the keys of a dict as strings. Pickle is never used.
     """
 
     def __init__(self, name: str, *, using: str = DEFAULT_DB_ALIAS) -> None:

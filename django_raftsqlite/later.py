@@ -31,7 +31,10 @@ logger = logging.getLogger("django_raftsqlite.batches")
 
 
 def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
-    """Queue ``queryset.update(**values)``, and return at once, without the number of rows."""
+    """Queue ``queryset.update(**values)``, and return at once, without the number of rows.
+
+    ``F()`` expressions and filters on other tables work as usual.
+    """
     rows: Any = queryset.all()
     if rows.query.is_sliced or rows.query.combinator or rows.query.distinct_fields:
         raise TypeError("later.update() does not support slices, union() or distinct(*fields)")
@@ -51,7 +54,10 @@ def update(queryset: QuerySet[Any] | Manager[Any], **values: Any) -> None:
 
 
 def insert(instance: Model, *, using: str | None = None) -> None:
-    """Queue the insert of an object. Its primary key is not filled in, and the signals of ``save()`` are not sent."""
+    """Queue the insert of an object. Its primary key is not filled in, and the signals of ``save()`` are not sent.
+
+    Multi-table inheritance is not supported.
+    """
     model = type(instance)
     meta = (model._meta.concrete_model or model)._meta
     if meta.parents:

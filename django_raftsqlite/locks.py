@@ -43,6 +43,10 @@ class Held:
 
     ``name`` is the lock's name. ``token`` is an integer that increases with each new holder of a lock in the cluster.
     Send it to systems outside the database, so that they can reject a lower token than they have seen.
+
+    Store tokens as 64-bit integers. After a restore, they continue from the leader's clock in microseconds. So they
+    can repeat in two cases: in a new cluster whose clock is behind that of an earlier restore, and after ``raft
+    recover`` on two copies of one state.
     """
 
     def __init__(self, held: locks.Held, using: str) -> None:
@@ -65,6 +69,10 @@ class Held:
         Otherwise the block rolls back and raises LockLost, and no ``on_commit()`` hook runs. The writes of those
         hooks and the writes that the block queues need the lock, too. With ``concurrent``, the transaction
         lets other writers pass while it waits, as in :func:`~django_raftsqlite.concurrent`.
+
+        The lock is released only after the queued writes. It does not protect the cache, the channel layer or other
+        databases. A block that wrote nothing asks the leader, and may raise Unavailable. In a ``TestCase``, nothing
+        commits, so a lost lock is not detected.
         """
         connection = connections[self._using]
         atomic = concurrent_atomic if concurrent else transaction.atomic
@@ -93,6 +101,18 @@ class lock:
 
     Raises ValueError for bad arguments, TransactionManagementError within a transaction that has written,
     LockTimeout, Unavailable, and NotSupportedError until all members run a release that has locks.
+
+    - ``lease`` is between 2 seconds and a day. A name has up to 200 characters. A cluster has its own locks, with up
+      to 10,000 holders and waiters.
+    - Taking a lock is a write. So it waits for a transaction that holds the write lease, even with ``wait=0``.
+    - A transaction that has only read gets a warning, because its data may be older than the lock.
+    - A transaction in which the block has ended can enter the same lock again.
+    - The cluster's commits measure a lease, and each counts for at most a second. So a dead holder's lock does not
+      expire while no node runs. If only cron jobs open the database, keep ``raft node`` running, or wait for two
+      leases.
+    - The decorator takes asynchronous views, also from ``as_view()`` and through ``method_decorator``. Any other
+      plain function that returns a coroutine raises TypeError, because the coroutine would run without the lock.
+    - A cancelled task releases the lock, but its ``sync_to_async()`` thread continues. Use ``held.atomic()`` there.
     """
 
     def __init__(self, name: str, *, lease: float = 30.0, wait: float = 10.0, using: str | None = None) -> None:

@@ -62,6 +62,14 @@ class SessionConsistencyMiddleware:
 
     Users who only read get no cookie, so their responses can still be cached. ``Vary`` names cookie and header if a
     token determined what was read, and if one is sent.
+
+    A page cache ignores the token, so do not cache pages that must show a user's own changes. The cookie
+    ``raftsqlite_session`` has the session cookie's path and domain, and ends with the browser's session. It is
+    ``HttpOnly``, ``SameSite=Lax`` and, over HTTPS, ``Secure``. Scripts of another origin need the header
+    ``Raftsqlite-Session`` in ``Access-Control-Expose-Headers``. All machines need the same ``SECRET_KEY``.
+
+    If the project has databases of other backends, a POST without a quorum gets status 500, since it may have written
+    there. A 503 may follow a cache write that the view did not wait for.
     """
 
     sync_capable = True

@@ -68,6 +68,8 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
 
     ``payload`` is anything that Django's JSON encoder takes. Raises ValueError for one above 64 KiB, and what any
     other write raises.
+
+    A notice is a row in the table ``raftsqlite_notices``, which is created on first use.
     """
     text = json.dumps(payload, cls=DjangoJSONEncoder, ensure_ascii=False)
     if not 0 < len(channel) <= LONGEST_CHANNEL:
@@ -109,6 +111,9 @@ def listen(*channels: str, after: str | None = None, using: str = DEFAULT_DB_ALI
     """Return a listener for the notices on these channels, from now on or ``after`` an earlier notice's place.
 
     Each listener gets each notice once, in the order in which they were committed.
+
+    A process that listens has one extra thread. In asynchronous code, wait with ``await
+    asyncio.wait_for(anext(listener), 10)``. No notice is lost if that wait times out or is cancelled.
     """
     if not channels:
         raise ValueError('listen(): name a channel, as in listen("orders")')

@@ -92,6 +92,9 @@ class retry:
     second, at random. Threads and tasks may share one instance.
 
     Raises ValueError for fewer than one attempt and for ``on=CommitOutcomeUnknown``, TypeError for wrong types.
+
+    An object from a failed attempt may have an id that another row has taken since. The first statement that contains
+    such an id raises an error. A loop of your own lacks this protection.
     """
 
     def __init__(self, attempts: int = 5, on: Errors = TransactionConflict, *, using: str | None = None) -> None:

@@ -38,6 +38,11 @@ def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
     Statistics that describe a small table are removed. Rows are counted in this node's file, so nothing is written if
     all statistics are current. Writers wait for one table at a time. Raises ValueError for an alias of another
     backend, and Django's database errors.
+
+    Statistics are out of date if the table has a new index, or has halved or doubled in size. Tables under 1,000 rows
+    are skipped. So are tables that have lost nine tenths of their rows, as a queue does at night. Statistics of a
+    small table would make SQLite scan it once it has grown. If there are any, even from your own ANALYZE, all
+    statistics are made anew. Test databases get none.
     """
     connection = connections[alias]
     with connection.wrap_database_errors:

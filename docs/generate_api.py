@@ -46,7 +46,7 @@ SECTIONS = [
     ("Keys", "See [keys](keys.md).", "keys.Namespace:* keys.Entry()"),
     (
         "Notices and the channel layer",
-        "See [listen and notify](notices.md) and [WebSockets](channels.md).",
+        "See [WebSockets and notices](channels.md).",
         "notices.notify notices.anotify notices.listen notices.Listener():wait notices.Notice() "
         "channels.GroupLayer()",
     ),

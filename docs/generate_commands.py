@@ -1,6 +1,7 @@
 """Writes ``commands.md`` from the commands' own arguments: ``python docs/generate_commands.py`` (``make docs`` does).
 
-What a command is for is written in its ``help``, so that ``--help`` and the page cannot differ.
+What a command is for is written in its ``help``, so that ``--help`` and the page cannot differ. The rare cases of
+some verbs stand in the docstrings of their modules.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ These options mean the same wherever a usage line shows them:
 
 COMMON = {"database", "format", "timeout"}
 """The options that HEAD explains."""
+DETAILED = {"copy", "files", "once", "only", "worker"}
+"""The verbs whose module's docstring is written for users, from its second paragraph on."""
 
 
 def page() -> str:
@@ -53,6 +56,8 @@ def _command(name: str, command: BaseCommand) -> Iterator[str]:
         actions = list(_verbs(below))
         parsers = {f"{name} {verb} {action}": each for action, _, each in actions} or {f"{name} {verb}": below}
         yield from _section(parsers, {"help"}, [f"- `{action}`: {told}" for action, told, _ in actions])
+        if verb in DETAILED:
+            yield (raft.VERBS[verb].__doc__ or "").partition("\n\n")[2].replace("``", "`")
 
 
 def _verbs(parser: ArgumentParser) -> Iterator[tuple[str, str, ArgumentParser]]:

@@ -30,6 +30,53 @@ class GroupCache(StandardCache):
     ``KEY_PREFIX`` share their entries. docs/cache.md describes the ``OPTIONS``.
 
     In a pattern, ``*`` is any text and ``?`` is one character. ``itersize`` tunes Redis, and has no effect here.
+
+    ``OPTIONS["wait"]`` changes which writes wait. With any of these values, ``clear`` and ``delete_pattern`` wait,
+    and may raise an error:
+
+    - With ``True``, a write raises an error instead of being dropped. Users see their own writes on every machine.
+    - With ``"sessions"``, only sessions wait. ``set``, ``touch`` and ``delete`` of other keys return at once. Other
+      processes see them a moment later, which is too late for a throttle.
+    - With ``False``, sessions do not wait either.
+
+    Between machines:
+
+    - A write does not wait for a machine that is more than 10 ms away, or that lags by more than 0.1 s.
+    - Whoever sees a cache write also sees the rows that its author had committed before. For that, a miss asks the
+      cache's leader, and the next query waits for the database to catch up.
+    - If catching up takes more than a second, the query returns the older rows. This machine's ``set`` then deletes
+      its key instead of storing a value. So does a ``set`` in a transaction whose snapshot is older than the latest
+      cache write.
+    - A process waits once for a missing leader, and then drops writes at once. That wait is 0.2 s, or an election
+      timeout if machines went silent. The metric ``raftsqlite_dropped_writes_total`` counts dropped writes.
+    - After a dropped ``delete_pattern`` or ``clear``, or more than 10,000 dropped keys, the cache is emptied.
+      Sessions and locks stay.
+    - On a machine that has never caught up, ``get`` always misses, and reading a session raises an error.
+    - Restoring the cache's own database leaves it empty.
+
+    In a transaction that has written:
+
+    - ``set``, ``delete`` and the like return at once, and ``delete_pattern`` returns 0. The ``atomic()`` block waits
+      for them after its COMMIT. ``add``, ``incr``, locks and sessions still wait, because they need a result.
+    - Deletions are repeated after COMMIT, except for a key that the transaction has set or added.
+    - If ``LOCATION`` is the site's own database, cache writes are part of the transaction, and can raise its errors.
+      A rollback undoes them and their locks, but an entry from before the transaction stays deleted.
+    - Such a write stays behind a queued or dropped write of its key. If it needs an answer, it waits for
+      ``lease_timeout``. It fails in a migration, in a test, and after ``select_for_update()`` or ``BEGIN IMMEDIATE``.
+
+    Timeouts use the cluster's clock. In tests they use ``time.time()``, so freezegun and time-machine work. If
+    several threads of a process miss in ``get_or_set``, only one calls the function. A value whose class no longer
+    exists is a miss, but ``delete_pattern`` counts it. Saving a deleted session raises UpdateError.
+
+    These differ from django-redis:
+
+    - ``[`` and a backslash are ordinary characters in a pattern.
+    - ``set`` and ``delete_many([])`` return None. ``set_many`` returns the keys that were not stored.
+    - ``touch(key, None)`` returns whether the key exists, and ``ttl`` rounds up.
+    - ``incr`` beyond 64 bits raises OverflowError. ``incr_version`` gives the default timeout.
+    - ``lock()`` expires after 60 s, unless you pass ``timeout=None``. A lock raises OperationalError in place of
+      LockError. A ``with`` block whose lock has expired only logs a warning.
+    - There are no hashes, sets, ``client``, ``prefix`` or ``get_redis_connection``.
     """
 
     # ---- timeouts

@@ -54,6 +54,25 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
 
     Any thread and any event loop may use it. Whatever may block runs in the layer's own threads: writes in the
     outbox's one thread, in the order of the calls, and everything else in a pool.
+
+    - A consumer that joins or leaves a group writes nothing, because its process keeps the groups in memory. If
+      another process makes that change, it is a row in order with the messages. That call waits for half a second at
+      most.
+    - A send returns when the process that hosts the node has the message. So a job may then end with ``os._exit()``.
+    - A sender that hosts the node itself waits for the commit, unless it has consumers or an open transaction. An
+      uncommitted message is lost if that process is killed or calls ``os._exit()``.
+    - Sends wait while a quarter of ``capacity`` is under way. They wait for a host, or for room in a full queue, up
+      to ``OPTIONS["timeout"]``. Then ``send()`` raises ChannelFull, and ``group_send()`` drops the message.
+    - For a full channel, ``send()`` raises ChannelFull if the channel is named, or is a consumer's in this process.
+      Otherwise the channel misses the message, which is logged at INFO. A consumer that keeps reading may fall behind
+      by ten times ``capacity``.
+    - If several ``runworker`` processes read a named channel, one of them gets each message. That costs a second
+      write. A group's messages do not count towards that channel's capacity, and are dropped when it leaves the
+      group.
+    - After a restore, consumers keep their groups, and miss the messages around it. A named channel gets the backup's
+      unexpired messages again.
+    - Later sends remove expired rows from ``raftsqlite_channels``, but backups keep them. Layers with the same
+      database share their groups and named channels.
     """
 
     extensions = ["groups", "flush"]

@@ -34,6 +34,19 @@ class GroupStorage(Storage):
     """Keeps files in a replicated database of their own. docs/files.md explains the options.
 
     Besides what any storage raises, the methods raise ``django.db.OperationalError`` if the cluster does not answer.
+
+    A name is case-sensitive, and has up to 1,024 bytes of UTF-8. Storages with the same database share their files. A
+    machine that lacks a file catches up, and looks again. Within ``reads()``, it also sees the newest deletions and
+    replacements. ``listdir()`` needs a leader.
+
+    ``open()`` takes Python's modes. Text is UTF-8, unless you reopen the file with ``file.open("r", encoding=...)``.
+    Changes are saved by ``close()``, not by ``flush()``. If somebody else has changed, created or deleted the file
+    meanwhile, the mode decides:
+
+    - ``"w"`` replaces their file.
+    - ``"a"`` appends to their file, or begins a new one.
+    - ``"r+"`` raises FileChanged, and saves nothing.
+    - ``"x"`` raises FileExistsError.
     """
 
     def __init__(

@@ -29,7 +29,11 @@ _django_errors = ErrorWrapper(SimpleNamespace(Database=exceptions))
 
 
 class NoRoom(OperationalError):
-    """A member's disk is too full for the file. Nothing of the file was kept."""
+    """A member's disk is too full for the file. Nothing of the file was kept.
+
+    Each reachable member needs ``reserve_bytes`` plus four times the upload. Half of the reserve suffices if the
+    upload fits into the space of removed files.
+    """
 
 
 class _Disk(NamedTuple):

@@ -87,7 +87,7 @@ def main() -> None:
         on_postgresql = "INSTALLED_APPS += ['django.contrib.postgres']; DATABASES['default'] = "
         for name, database in (("new", new), ("old", old)):
             site.use(name, f"{on_postgresql}{database}")
-            site.manage(*command("outgrowing.md", "migrate"))
+            site.manage(*command("moving.md", "migrate"))
         site.shell(FILL)
         site.manage("update_index")
         before = tables(old)
@@ -95,16 +95,18 @@ def main() -> None:
         urls = site.folder / "harbour/urls.py"
         original = urls.read_text()
         urls.write_text(original + block("files.md", "urlpatterns"))
-        ours = [
-            block("moving.md", word) for word in ('"reads"', '"compatibility"', '["postgresql"]', "WAGTAILSEARCH")
-        ]
+        ours = [block("moving.md", word) for word in ('["postgresql"]', '"compatibility"', "WAGTAILSEARCH")]
         ours.append(block("files.md", "MEDIA_URL"))
         site.use("arriving", *ours, f"DATABASES['postgresql'].update({old})")
         port = free_range(12)
-        arrive = [command("moving.md", "migrate"), [*command("moving.md", "copy"), "--yes"], ["update_index"]]
+        arrive = [
+            command("moving.md", "migrate"),
+            [*command("moving.md", "--from postgresql"), "--yes"],
+            ["update_index"],
+        ]
         on_three_nodes(site, port, *arrive, ["shell", "-v0", "-c", VISIT], ["raft", "verify"])
         site.use("leaving", *ours, f"DATABASES['postgresql'].update({new})")
-        on_three_nodes(site, port, [*command("outgrowing.md", "copy"), "--yes"])
+        on_three_nodes(site, port, [*command("moving.md", "--to postgresql"), "--yes"])
 
         urls.write_text(original)
         site.use("new", f"{on_postgresql}{new}")

@@ -20,7 +20,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support.pages import blocks, commands
+from tests.support.pages import blocks, commands, setups
 from tests.support.ports import free_ports, free_range
 from tests.support.printing import Printing
 
@@ -88,11 +88,11 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (start,) = (words[1:] for words in commands("quickstart.md") if words[0].endswith("django-admin"))
     run(folder, "-m", "django", *start)
     site = folder / "site1"
-    (settings,) = blocks("quickstart.md", "python")
+    settings, _ = setups("quickstart.md")
     for name, text in (("settings.py", settings), ("urls.py", URLS)):
         with (site / "site1" / name).open("a") as file:
             file.write(text)
-    (site / "gunicorn.conf.py").write_text(blocks("design/measurements.md", "python")[0])
+    (site / "gunicorn.conf.py").write_text(blocks("../benchmarks/README.md", "python")[0])
     run(site, *QUICKSTART["migrate"])
     run(site, *QUICKSTART["createsuperuser"], "--noinput", "--username", "admin", "--email", "admin@example.com")
     return site
@@ -111,13 +111,13 @@ def get(port: int, path: str) -> str:
         return str(answer.read().decode())
 
 
-@pytest.mark.parametrize("more", ["", blocks("postgresql.md", "python")[0]], ids=["recipe", "postgresql"])
+@pytest.mark.parametrize("setup", setups("quickstart.md"), ids=["postgresql", "sqlite"])
 def test_on_three_nodes_a_visitor_without_cookies_reads_each_write_at_once(
-    site: Path, tmp_path: Path, more: str
+    site: Path, tmp_path: Path, setup: str
 ) -> None:
     site = Path(shutil.copytree(site, tmp_path / "site1", ignore=shutil.ignore_patterns("db.sqlite3*")))
-    with (site / "site1" / "settings.py").open("a") as file:
-        file.write(more)
+    settings = site / "site1" / "settings.py"
+    settings.write_text(settings.read_text().removesuffix(setups("quickstart.md")[0]) + setup)
     first = free_range(6)
     with running(
         site, *QUICKSTART["runcluster"], "--noreload", "--port", str(first), "--raft-port", str(first + 3)

@@ -1,4 +1,4 @@
-"""A site comes from PostgreSQL and leaves again, by the lines of docs/moving.md and docs/outgrowing.md."""
+"""A site comes from PostgreSQL and leaves again, by the lines of docs/moving.md."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ NEXT = "; print(User.objects.create().pk)"
 def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_path: Path) -> None:
     site = Project(tmp_path, "bakery.settings")
     site.run("-m", "django", "startproject", "bakery", ".")
-    ours = "".join(block("moving.md", word) for word in ('"reads"', '"compatibility"', '["postgresql"]'))
+    ours = "".join(block("moving.md", word) for word in ('["postgresql"]', '"compatibility"'))
     with running_postgresql() as server:
         old, new = server.new_database(), server.new_database()
         site.use("old", f"DATABASES['default'] = {old}")
         site.manage("migrate")
         expected = site.shell(f"{FILL}; {LOOK}") + "\n3"
 
-        site.use("arriving", ours, f"DATABASES['postgresql'].update({old})")
+        site.use("arriving", f"DATABASES['default'] = {old}", ours)
         site.manage(*command("moving.md", "migrate"))
-        site.manage(*command("moving.md", "copy"), "--yes")
+        site.manage(*command("moving.md", "--from postgresql"), "--yes")
 
         site.manage(*command("moving.md", "backup"))
         site.use("plain", ours, block("moving.md", "plain.sqlite3"), "INSTALLED_APPS.remove('django_raftsqlite')")
         assert site.shell(LOOK + NEXT) == expected
 
         site.use("new", f"DATABASES['default'] = {new}")
-        site.manage(*command("outgrowing.md", "migrate"))
+        site.manage(*command("moving.md", "migrate"))
         site.use("leaving", ours, f"DATABASES['postgresql'].update({new})")
-        site.manage(*command("outgrowing.md", "copy"), "--yes")
+        site.manage(*command("moving.md", "--to postgresql"), "--yes")
         site.use("new", f"DATABASES['default'] = {new}")
         assert site.shell(LOOK + NEXT) == expected

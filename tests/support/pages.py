@@ -20,3 +20,8 @@ def commands(page: str) -> list[list[str]]:
     """Return the words of each shell command on a page, without comments."""
     lines = "".join(blocks(page, "")).replace("\\\n", " ").splitlines()
     return [words for line in lines if (words := shlex.split(line, comments=True))]
+
+
+def setups(page: str) -> list[str]:
+    """Return a page's blocks of settings that switch a project to this backend."""
+    return [block for block in blocks(page, "python") if "SessionConsistencyMiddleware" in block]

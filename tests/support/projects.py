@@ -17,9 +17,9 @@ def block(page: str, word: str) -> str:
     return found
 
 
-def command(page: str, word: str) -> list[str]:
-    """Return the arguments of the page's one ``manage.py`` command that contains ``word``."""
-    (found,) = (each[1:] for each in commands(page) if word in each)
+def command(page: str, words: str) -> list[str]:
+    """Return the arguments of the page's one ``manage.py`` command that contains ``words``."""
+    (found,) = (each[1:] for each in commands(page) if f" {words} " in f" {' '.join(each)} ")
     return found
 
 

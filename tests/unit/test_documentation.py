@@ -55,9 +55,10 @@ def test_every_test_that_a_page_names_exists(page: str) -> None:
     assert not missing
 
 
+READMES = [ROOT / "benchmarks/README.md", TESTS / "django_suite/README.md", TESTS / "simulation/README.md"]
 PAGES = [
     path.relative_to(ROOT).as_posix()
-    for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), TESTS / "simulation/README.md"]
+    for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), *READMES]
     if path.name not in {"CHANGELOG.md", "CHANGELOG-old.md", "changelog.md"}
 ]
 OURS = ("benchmarks", "deploy", "django_raftsqlite", "docs", "testproject", "tests")
@@ -169,6 +170,46 @@ def test_every_link_leads_to_a_file_and_a_heading_in_the_repository() -> None:
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page}: {file}#{anchor}")
     assert broken == []
+
+
+def mentioned(text: str) -> set[str]:
+    """Return each page that a text names by its path, with the anchor or the quoted heading that it gives."""
+    found = set(re.findall(r"(?<![\w/])docs/[\w/-]+(?:\.md)?(?:#[\w-]+)?", text))
+    headings = re.findall(r'"([^"\n]+)" in (docs/[\w/-]+\.md)', text)
+    return found | {f"{page}#{heading.lower().replace(' ', '-')}" for heading, page in headings}
+
+
+def leads_somewhere(link: str) -> bool:
+    file, _, anchor = link.partition("#")
+    return (ROOT / file).is_file() and (not anchor or anchor in anchors(ROOT / file))
+
+
+def test_every_page_that_a_message_a_check_or_a_comment_names_exists_with_its_heading() -> None:
+    links: set[str] = set()
+    for path in (*(ROOT / "django_raftsqlite").rglob("*"), *(ROOT / "deploy").rglob("*")):
+        if path.is_file() and path.suffix != ".pyc":
+            text = path.read_text(errors="replace")
+            # A message may be split over several lines of source.
+            links |= mentioned("\n".join([text, *texts(text)]) if path.suffix == ".py" and "docs/" in text else text)
+    assert {"docs/runbook.md#no-quorum", "docs/runbook.md#a-node-is-suspect", "docs/functions.md"} <= links
+    assert sorted(link for link in links if not leads_somewhere(link)) == []
+
+
+RELEASED_LINKS = """
+    cache.md channels.md checks.md commands.md files.md functions.md jobs.md keys.md postgresql.md
+    runbook.md#a-node-is-suspect runbook.md#no-quorum runbook.md#two-histories
+"""
+
+
+@pytest.mark.parametrize("link", RELEASED_LINKS.split())
+def test_the_pages_that_the_messages_of_earlier_releases_name_stay(link: str) -> None:
+    assert leads_somewhere(f"docs/{link}")
+
+
+def test_a_link_to_a_missing_page_or_heading_is_noticed() -> None:
+    links = mentioned('see "No such part" in docs/cache.md, docs/gone.md or https://example.org/docs/15/a.html')
+    assert links == {"docs/cache.md", "docs/cache.md#no-such-part", "docs/gone.md"}
+    assert [link for link in links if leads_somewhere(link)] == ["docs/cache.md"]
 
 
 def test_no_page_shows_a_directive_in_place_of_its_content() -> None:

@@ -1,4 +1,15 @@
-"""``manage.py raft copy`` moves a site's rows between this backend and PostgreSQL or Django's SQLite backend."""
+"""``manage.py raft copy`` moves a site's rows between this backend and PostgreSQL or Django's SQLite backend.
+
+- Each table that has a model is copied, whatever its managers or ``managed`` say. The target computes generated
+  columns.
+- JSON is compared by value. A fractional decimal from SQLite is rounded to its field's places, as Django reads it.
+- If the source is a replica, the command warns, and waits until the replica has replayed what it has received.
+- The target's triggers do not fire, except those that maintain a SQLite virtual table.
+- The target's other tables keep their rows. On PostgreSQL, one that refers to a copied table, or inherits from one,
+  must be empty. Foreign keys there must be deferred, as Django's are.
+- In the PostgreSQL setup, arrays and search vectors are copied in both directions. A column that is a ``tsvector`` on
+  only one side is emptied. So are the additional text columns of a search table such as Wagtail's.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""``manage.py raft files`` moves the files of a GroupStorage in and out, and looks after the deleted ones."""
+"""``manage.py raft files`` moves the files of a GroupStorage in and out, and looks after the deleted ones.
+
+An import follows symbolic links, and an export never writes outside its directory. The cleanup also removes uploads
+that were abandoned a day ago.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""``manage.py raft once`` runs a command on one machine of the cluster in each period."""
+"""``manage.py raft once`` runs a command on one machine of the cluster in each period.
+
+The machines' clocks may differ by a few seconds. A machine that has waited for a whole period exits with status 1. A
+failed command is started again only if ``raft once`` itself was told to stop. ``raft -v 2 once`` reports each step,
+and the table ``raftsqlite_run`` records each name's last run.
+"""
 
 from __future__ import annotations
 

@@ -309,7 +309,8 @@ def test_a_wrong_setting_is_named(config: dict[str, Any], text: str) -> None:
 def test_the_manual_is_right() -> None:
     from asgiref.testing import ApplicationCommunicator
 
-    settings, consumer, announce = re.findall(r"```python\n(.*?)```", (ROOT / "docs/channels.md").read_text(), re.S)
+    page = (ROOT / "docs/channels.md").read_text().partition("\n## Notices")[0]
+    settings, consumer, announce = re.findall(r"```python\n(.*?)```", page, re.S)
     names: dict[str, Any] = {}
     exec(settings + consumer + announce, names)
 

@@ -37,7 +37,7 @@ def payloads(listener: Any) -> list[Any]:
 
 
 def test_the_manual_is_right(capsys: pytest.CaptureFixture[str]) -> None:
-    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "notices.md").read_text(), re.DOTALL)
+    *_, code = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "channels.md").read_text(), re.DOTALL)
     exec(code, {})
     assert capsys.readouterr().out == "5\n"
 

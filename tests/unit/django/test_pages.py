@@ -34,13 +34,14 @@ from shop.models import Order, Product
 from django_raftsqlite import batches, later, node_status, reads, retry, session_token
 from django_raftsqlite.configuration import TEST, configure, find_problems, following
 from django_raftsqlite.configuration.environment import merge
+from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read, write
-from tests.support.pages import DOCS, blocks, commands
+from tests.support.pages import DOCS, blocks, commands, setups
 
 
 def run(page: str, names: dict[str, Any]) -> int:
@@ -185,24 +186,25 @@ PATH = ["../README.md", "quickstart.md", "whole-stack.md", "moving.md"]
 """The pages that a newcomer reads."""
 
 
-def test_a_newcomer_meets_one_recipe_and_one_more_line_for_postgresql() -> None:
-    assert len({blocks(page, "python")[0] for page in PATH}) == 1
-    (line,) = {
-        blocks("../README.md", "python")[1],
-        blocks("moving.md", "python")[1],
-        blocks("postgresql.md", "python")[0],
+def test_a_newcomer_meets_only_the_two_setups_that_the_commands_print() -> None:
+    app = 'INSTALLED_APPS = ["django_raftsqlite", *INSTALLED_APPS]\nMIDDLEWARE ='
+    postgresql, sqlite = (each.replace("MIDDLEWARE =", app) + "\n" for each in (postgresql_setup(), sqlite_setup()))
+    assert {page: setups(page) for page in PATH} == {
+        "../README.md": [postgresql, sqlite],
+        "quickstart.md": [postgresql, sqlite],
+        "whole-stack.md": [postgresql],
+        "moving.md": [sqlite, postgresql],
     }
-    assert len(line.splitlines()) == 1
 
 
-def test_the_demo_has_the_settings_of_the_recipe(tmp_path: Path) -> None:
+def test_the_demo_has_the_sqlite_setup(tmp_path: Path) -> None:
     recipe: dict[str, Any] = {
         "BASE_DIR": tmp_path,
         "DATABASES": {"default": {}},
         "INSTALLED_APPS": [],
         "MIDDLEWARE": [],
     }
-    exec(blocks("quickstart.md", "python")[0], recipe)
+    exec(setups("quickstart.md")[1], recipe)
     program = "from demo.settings import *; print([DATABASES['default']['OPTIONS'], INSTALLED_APPS + MIDDLEWARE])"
     printed = subprocess.check_output(
         [sys.executable, "-c", program],
@@ -215,15 +217,15 @@ def test_the_demo_has_the_settings_of_the_recipe(tmp_path: Path) -> None:
     assert {*recipe["INSTALLED_APPS"], *recipe["MIDDLEWARE"]} <= set(installed)
 
 
-def test_the_faq_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:
+def test_the_sqlite_setup_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:
     parsed = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
     parsed |= dict.fromkeys(("USER", "PASSWORD", "HOST", "PORT"), "")
-    run("faq.md", {"DATABASES": {"default": parsed}})
+    exec(setups("quickstart.md")[1], {"DATABASES": {"default": parsed}, "INSTALLED_APPS": [], "MIDDLEWARE": []})
     assert parsed["ENGINE"] == "django_raftsqlite"
     assert find_problems("default", parsed) == []
 
 
-def test_the_faq_says_what_works_on_djangos_own_backend() -> None:
+def test_only_retry_and_reads_work_on_djangos_own_backend() -> None:
     plain = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "OPTIONS": {}}
     connections.settings["plain"] = {**connections.settings["default"], **plain}
     try:
@@ -283,7 +285,7 @@ def test_the_page_of_transactions(database: Any) -> None:
         Item.objects.bulk_create(Item(left=0, state="old") for _ in range(1200))
         run("transactions.md", names)
         assert Item.objects.filter(state="archived").delete()[0] == 1200
-        run("modes.md", names)
+        exec(blocks("modes.md", "python")[-1], names)
         assert Item.objects.values_list("left", "state").get() == (6, "taken")
         assert (Payment.objects.get().amount, Account.objects.get().balance) == (10, 20)
     finally:
@@ -293,19 +295,16 @@ def test_the_page_of_transactions(database: Any) -> None:
 
 
 @pytest.mark.usefixtures("database")
-def test_the_page_of_reads() -> None:
+def test_the_examples_of_read_levels() -> None:
     names: dict[str, Any] = {"Product": Product, "Order": Order, "transaction": transaction}
     names["shared_task"] = lambda task: SimpleNamespace(delay=Mock(wraps=task))
     names["pk"] = Product.objects.create(price=1, stock=7).pk
     with transaction.atomic():
         names["order"] = Order.objects.create()
-        run("reads.md", names)
-        exec(blocks("modes.md", "python")[0], names)
+        exec("".join(blocks("modes.md", "python")[:-1]), names)
     assert names["stock"] == 7
     names["send_invoice"].delay.assert_called_once()
     names["dashboard"](None)
-    (middleware,) = names["MIDDLEWARE"]
-    import_string(middleware)
 
 
 @pytest.mark.usefixtures("database")

@@ -1,4 +1,4 @@
-"""Several groups behind Django's database routers, as docs/outgrowing.md says."""
+"""Several groups behind Django's database routers, as docs/limitations.md says."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs" / "outgrowing.md"
+PAGE = ROOT / "docs" / "limitations.md"
 
 SITE = """
 import threading
