@@ -15,7 +15,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.shortages import log_shortage
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost, LeaseTimeout, Unavailable
-from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, Urgency, WriteSession
+from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import PUBLISH, Holder, merged
@@ -24,7 +24,7 @@ from .freshness import expire_barriers
 from .pinning import Pins, reservation
 from .reading import Readers
 from .row_claim import RETRY_SECONDS, RowClaim, still_locked
-from .transaction import Mode, State, Transaction
+from .transaction import State, Transaction
 from .waiting.patience import is_outage, patiently
 
 FIRST_PAUSE_SECONDS = 0.003
@@ -67,18 +67,21 @@ class CooperativeTransaction(Transaction):
         **options: Any,
     ) -> None:
         super().__init__(node, readers, timeout, **options)
-        if self.mode is not Mode.IMMEDIATE:
-            pause = FIRST_PAUSE_SECONDS if self.mode.is_concurrent else node.config.lease_timeout or inf
-            self._allowance = self._allowance._replace(step_aside=pause)
+        steps_aside = self.policy.steps_aside
+        pause = {StepsAside.SOON: FIRST_PAUSE_SECONDS, StepsAside.LATE: node.config.lease_timeout}.get(steps_aside)
+        self._allowance = self._allowance._replace(steps_aside=steps_aside, pause=pause or inf, patience=patience)
         self._patient = patient
         self._patience = patience
-        self._allowance = self._allowance._replace(patience=patience)
         self._longest_wait = timeout + (node.config.apply_timeout if patient else 0.0)
         self._must_stay = must_stay
         self._thread = "", ""
         self._first_turn = -inf
         self._claim: RowClaim | None = None
         self._published: Holder | None = None
+
+    @property
+    def _steps_aside_soon(self) -> bool:
+        return self._allowance.steps_aside is StepsAside.SOON
 
     def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
         if self.session is None:
@@ -92,8 +95,8 @@ class CooperativeTransaction(Transaction):
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self.step_aside, at_once=self.mode.is_concurrent)
-        exclusive = self.mode is Mode.IMMEDIATE and self._patient
+        watcher.watch(self._id, self.step_aside, at_once=self.policy.steps_aside is StepsAside.SOON)
+        exclusive = self.policy.exclusive and self._patient
         author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
@@ -102,8 +105,8 @@ class CooperativeTransaction(Transaction):
         return deadline + self._patience
 
     def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
-        if self._allowance.step_aside == FIRST_PAUSE_SECONDS and self._caller in self._node.watcher.brief:
-            self._allowance = self._allowance._replace(step_aside=BRIEF_SECONDS)
+        if self._steps_aside_soon and self._ended_session is None and self._caller in self._node.watcher.brief:
+            self._allowance = self._allowance._replace(pause=BRIEF_SECONDS)
         begin = super()._begin
         if self._patience and not nowait:
             left = self._latest_deadline(deadline) - monotonic()
@@ -166,10 +169,10 @@ class CooperativeTransaction(Transaction):
         pins = self._pins() if urgency is Urgency.NOW or self._can_return() else None
         if pins is not None and (urgency is Urgency.NOW or pins.complete):
             self._end_turn(session, pins)
-        elif self.mode.is_concurrent or self.takes_locks:
+        elif self.policy.steps_aside is StepsAside.SOON or self.takes_locks:
             self.lock()
         else:
-            self._allow(self._allowance._replace(step_aside=inf))
+            self._allow(self._allowance.staying())
 
     def _can_return(self) -> bool:
         """Return whether the transaction can expect to continue after other writers have passed."""
@@ -200,10 +203,8 @@ class CooperativeTransaction(Transaction):
     def _end_turn(self, session: WriteSession, pins: Pins, blocked: RowLocked | None = None) -> bool:
         """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
         self._ended_session = session
-        if self.mode.is_concurrent and self._allowance.step_aside < inf:
-            self._allowance = self._allowance._replace(
-                step_aside=min(2 * self._allowance.step_aside, MAX_PAUSE_SECONDS)
-            )
+        if self._steps_aside_soon:
+            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
             writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
             locks, holder = self._locks(), None

@@ -44,12 +44,12 @@ from .functions import Functions
 from .literals import MAX_PARAMETERS, with_literals
 from .read_committed import LockingTransaction, ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
-from .transaction import Mode, Transaction
+from .transaction import Transaction
 from .types import adapt_all
+from .waiting.modes import POLICIES, Mode
 from .waiting.patience import patiently
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
-_CLASSES = {Mode.RELAXED_IMMEDIATE: LockingTransaction, Mode.READ_COMMITTED: ReadCommittedTransaction}
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
 
 
@@ -208,7 +208,7 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        needs_turn = classified.for_update or transaction.mode.is_immediate
+        needs_turn = classified.for_update or transaction.policy.reads_take_turn
         if transaction.session is not None or needs_turn:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.takes_locks:
@@ -426,7 +426,7 @@ class Executor:
         A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
         if the caller should run the write again.
         """
-        allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout)
+        allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout, autocommit=True)
         transaction = self.transaction = self._new(Mode.DEFERRED, allowance=allowance)
         result: Result | None = None
         failure: IntegrityError | None = None
@@ -472,7 +472,7 @@ class Executor:
     def _local(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction = self.transaction
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
-            if transaction.mode.is_immediate:
+            if transaction.policy.reads_take_turn:
                 transaction.write(self._pragmas, reason=sql)
             if transaction.session is not None or transaction.in_savepoint:
                 raise NotSupportedError(
@@ -550,7 +550,9 @@ class Executor:
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
     def _new(self, mode: Mode, **options: Any) -> Transaction:
-        kind = _CLASSES.get(mode, CooperativeTransaction)
+        policy = POLICIES[mode]
+        locking = LockingTransaction if policy.checks_reads else ReadCommittedTransaction
+        kind = locking if policy.locks_rows else CooperativeTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
         return kind(self._node, self._readers, self.timeout, mode=mode, patience=self._patience, **options)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from math import inf
 from types import MappingProxyType
 from typing import Any
 
@@ -145,7 +144,7 @@ class ReadCommittedTransaction(LockingTransaction):
 
     def may_move(self, sql: str) -> bool:
         """Return whether a SELECT could probably leave scratch, judging quickly by its text."""
-        if self._changed is None or self._allowance.step_aside == inf or not self._can_return():
+        if self._changed is None or not self._steps_aside_soon or not self._can_return():
             return False
         return self._changed.isdisjoint(_SOURCE.findall(folded(sql)))
 

@@ -41,36 +41,12 @@ from .errors import from_statement, operational
 from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
+from .waiting.modes import POLICIES, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before one repeats.
 _LARGEST_SEED = 2**63 - 1
 _NOTABLE_SECONDS = 0.25  # A warning names the slowest statement that took this long, or else the first write.
-
-
-class Mode(Enum):
-    """How a transaction shares the write lease. All modes but READ_COMMITTED are serializable."""
-
-    DEFERRED = auto()
-    """The first write takes the turn. The transaction steps aside when it has been idle for ``lease_timeout``."""
-    CONCURRENT = auto()
-    """The first write takes the turn. The transaction steps aside when it has been idle for milliseconds."""
-    IMMEDIATE = auto()
-    """The first statement takes the turn, and the transaction keeps it while idle. BEGIN EXCLUSIVE means the same."""
-    RELAXED_IMMEDIATE = auto()
-    """The first statement takes the turn. The transaction locks its rows, and steps aside as a deferred one does."""
-    READ_COMMITTED = auto()
-    """The transaction steps aside as a concurrent one does, but locks its rows instead of checking its reads."""
-
-    @property
-    def is_concurrent(self) -> bool:
-        """Whether a transaction steps aside after milliseconds."""
-        return self in (Mode.CONCURRENT, Mode.READ_COMMITTED)
-
-    @property
-    def is_immediate(self) -> bool:
-        """Whether even a read takes the turn."""
-        return self in (Mode.IMMEDIATE, Mode.RELAXED_IMMEDIATE)
 
 
 class State(Enum):
@@ -167,8 +143,13 @@ class Transaction(ABC):
         self.seen: Base | None = None
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
-        if mode.is_immediate:
+        if self.policy.reads_take_turn:
             self.lock()
+
+    @property
+    def policy(self) -> Policy:
+        """How the transaction's mode shares the turn."""
+        return POLICIES[self.mode]
 
     @property
     def state(self) -> State:
@@ -217,7 +198,7 @@ class Transaction(ABC):
         """
         config = self._node.config
         idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
-        self._allow(self._allowance._replace(idle=max(idle, self._allowance.idle), step_aside=inf))
+        self._allow(self._allowance.staying()._replace(idle=max(idle, self._allowance.idle)))
 
     def _allow(self, allowance: Allowance) -> None:
         if allowance == self._allowance:

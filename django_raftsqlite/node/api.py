@@ -204,17 +204,26 @@ class NodeConfig:
         return self.name.with_name(self.name.name + ".raft")
 
 
-class Allowance(NamedTuple):
-    """The time limits, in seconds, for a transaction that holds the write lease and so blocks other writers.
+class StepsAside(IntEnum):
+    """When an idle transaction gives up its turn to waiting writers, if it can continue afterwards."""
 
-    - ``wanted`` is the longest time that a statement may run while other writers wait. Unless ``at_most`` is finite,
-      this applies only to statements that could run forever, such as a SELECT.
-    - ``at_most`` is the longest time that a statement may run even if no writer waits. This limit is finite for an
-      autocommit write that runs on scratch. Neither limit applies once the transaction has changed the schema.
+    NEVER = 0
+    LATE = 1
+    """After ``lease_timeout``."""
+    SOON = 2
+    """After milliseconds, and also for requests about cluster-wide locks."""
+
+
+class Allowance(NamedTuple):
+    """The policy and the time limits, in seconds, of a transaction that holds the write lease.
+
+    - ``wanted`` is the longest time that a statement may run while other writers wait. This applies to an
+      ``autocommit`` write, and in a transaction only to statements that could run forever, such as a SELECT.
+    - ``at_most`` is the longest time that a statement may run even if no writer waits. Neither limit applies once the
+      transaction has changed the schema.
     - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
       applies instead if that is longer.
-    - ``step_aside`` is the idle time after which the transaction gives up its turn to waiting writers, if it can
-      continue afterwards.
+    - ``steps_aside`` is the transaction's policy, and ``pause`` the idle time after which it next steps aside.
     - ``patience`` is the time for which other writers wait beyond their timeout. ``wanted`` ends no statement before
       the oldest of them has waited about that long.
     """
@@ -222,14 +231,20 @@ class Allowance(NamedTuple):
     wanted: float = inf
     at_most: float = inf
     idle: float = 0.0
-    step_aside: float = inf
+    steps_aside: StepsAside = StepsAside.NEVER
+    pause: float = inf
     patience: float = 0.0
+    autocommit: bool = False
+
+    def staying(self) -> Allowance:
+        """Return the same limits for a transaction that no longer steps aside."""
+        return self._replace(steps_aside=StepsAside.NEVER, pause=inf)
 
 
 UNLIMITED = Allowance()
 
 MAX_PAUSE_SECONDS = 0.05
-"""The longest :attr:`Allowance.step_aside` of a concurrent transaction."""
+"""The longest :attr:`Allowance.pause` of a transaction that steps aside soon."""
 
 
 class Urgency(IntEnum):

@@ -15,7 +15,6 @@ import msgpack
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
 from django_raftsqlite.node.api import (
-    MAX_PAUSE_SECONDS,
     NOBODY,
     UNLIMITED,
     Allowance,
@@ -25,6 +24,7 @@ from django_raftsqlite.node.api import (
     NeedsTrial,
     NodeConfig,
     RowLocked,
+    StepsAside,
     Urgency,
 )
 from django_raftsqlite.sqlite.entry import (
@@ -343,7 +343,7 @@ class DirectSession:
     def step_aside(self) -> Urgency:
         if self._node.watcher.for_long:
             return Urgency.NOW
-        return Urgency.IF_SAFE if self._allowance.step_aside <= MAX_PAUSE_SECONDS else Urgency.NONE
+        return Urgency.IF_SAFE if self._allowance.steps_aside is StepsAside.SOON else Urgency.NONE
 
     def allow(self, allowance: Allowance) -> None:
         self._allowance = allowance

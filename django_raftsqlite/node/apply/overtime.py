@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from math import isinf
 
 from ...common.clock import monotonic
 from ...sqlite.text import masked
@@ -73,8 +72,7 @@ class Running:
             return _describe_interrupt(
                 seconds, 'it exceeded the sum of OPTIONS["timeout"] and OPTIONS["apply_timeout"]'
             )
-        tried = not isinf(allowance.at_most)
-        if wanted and seconds > allowance.wanted and (tried or self._may_be_endless()):
+        if wanted and seconds > allowance.wanted and (allowance.autocommit or self._may_be_endless()):
             if not allowance.patience:
                 return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
             if monotonic() - turn.oldest_waiter > allowance.patience - _HANDOVER_SECONDS:

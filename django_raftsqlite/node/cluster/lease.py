@@ -12,7 +12,7 @@ from math import inf
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
-from ..api import MAX_PAUSE_SECONDS, NOBODY, UNLIMITED, Allowance, Author, Ended, Urgency
+from ..api import MAX_PAUSE_SECONDS, NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside, Urgency
 from ..messages import Host
 from ..threads import Applied, Latch
 
@@ -148,7 +148,7 @@ class Turn(Latch[int | TurnDenied]):
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
-        return max(self.allowance.step_aside, 2 * self.replay)
+        return max(self.allowance.pause, 2 * self.replay)
 
     @property
     def publishes_at(self) -> float:
@@ -396,7 +396,7 @@ class LeaseQueue:
     def _limit(self, turn: Turn) -> float:
         """Return the time at which an idle holder must give up its turn, even if it then conflicts."""
         idle = max(self._lease_timeout, turn.allowance.idle)
-        if turn.allowance.step_aside <= MAX_PAUSE_SECONDS:
+        if turn.allowance.steps_aside == StepsAside.SOON:
             idle += turn.pause
         return min(turn.used + idle, self._closes)
 
@@ -410,7 +410,7 @@ class LeaseQueue:
         turn = self._holder
         if turn is None:
             return None
-        if self.wanted or self._closes < inf or (self.contested and turn.allowance.step_aside <= MAX_PAUSE_SECONDS):
+        if self.wanted or self._closes < inf or (self.contested and turn.allowance.steps_aside == StepsAside.SOON):
             turn.wanted_since = min(turn.wanted_since, monotonic())
             local = self._waiting[0].began if self._waiting else inf
             turn.oldest_waiter = min(turn.oldest_waiter, local, self._oldest_remote)

@@ -9,7 +9,7 @@ from django_raftsqlite.node.apply.overtime import Running
 from django_raftsqlite.node.cluster.lease import Turn
 from tests.support.clocks import set_time
 
-BLOCK, TRIED = Allowance(5.0), Allowance(5.0, 65.0)
+BLOCK, TRIED = Allowance(5.0), Allowance(5.0, 65.0, autocommit=True)
 SELECT, UPDATE = "SELECT count(*) FROM a, b, c", "UPDATE t SET x = 1"
 
 
