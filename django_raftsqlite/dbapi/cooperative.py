@@ -14,7 +14,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.shortages import log_shortage
-from ..exceptions import CommitOutcomeUnknown, Error, HostLost, LeaseTimeout, Unavailable
+from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -25,7 +25,7 @@ from .pinning import Pins, reservation
 from .reading import Readers
 from .row_claim import RETRY_SECONDS, RowClaim, still_locked
 from .transaction import State, Transaction
-from .waiting.patience import is_outage, patiently
+from .waiting.deadline import Deadline
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
@@ -48,9 +48,8 @@ class CooperativeTransaction(Transaction):
     their ids. The same COMMIT publishes the row locks that the transaction holds or awaits.
 
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
-    has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction waits for row locks for
-    ``apply_timeout`` beyond its timeout. If it is also immediate, it waits for all of them before it begins.
-    ``patience`` is the time beyond the timeout for which the transaction waits for a turn, and expects others to.
+    has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an exclusive mode
+    waits for all row locks before it begins.
 
     :meth:`step_aside` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
@@ -59,20 +58,18 @@ class CooperativeTransaction(Transaction):
         self,
         node: Node,
         readers: Readers,
-        timeout: float,
+        deadline: Deadline,
         *,
         patient: bool = True,
-        patience: float = 0.0,
         must_stay: Callable[[], bool] = lambda: False,
         **options: Any,
     ) -> None:
-        super().__init__(node, readers, timeout, **options)
+        super().__init__(node, readers, deadline, **options)
         steps_aside = self.policy.steps_aside
         pause = {StepsAside.SOON: FIRST_PAUSE_SECONDS, StepsAside.LATE: node.config.lease_timeout}.get(steps_aside)
+        patience = deadline.limits.turn - deadline.limits.cluster
         self._allowance = self._allowance._replace(steps_aside=steps_aside, pause=pause or inf, patience=patience)
         self._patient = patient
-        self._patience = patience
-        self._longest_wait = timeout + (node.config.apply_timeout if patient else 0.0)
         self._must_stay = must_stay
         self._thread = "", ""
         self._first_turn = -inf
@@ -101,26 +98,10 @@ class CooperativeTransaction(Transaction):
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
 
-    def _latest_deadline(self, deadline: float) -> float:
-        return deadline + self._patience
-
-    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
+    def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
         if self._steps_aside_soon and self._ended_session is None and self._caller in self._node.watcher.brief:
             self._allowance = self._allowance._replace(pause=BRIEF_SECONDS)
-        begin = super()._begin
-        if self._patience and not nowait:
-            left = self._latest_deadline(deadline) - monotonic()
-            timeout = min(self._timeout, left)
-            return patiently(lambda seconds: begin(monotonic() + seconds), timeout, left - timeout)
-        if not (nowait and self.takes_locks):
-            return begin(deadline, nowait=nowait)
-        try:
-            return begin(deadline)  # NOWAIT concerns only rows
-        except (LeaseTimeout, Unavailable) as error:
-            if is_outage(error):
-                raise
-            why = str(error).removeprefix("database is locked: ")
-            raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
+        return super()._request_turn(timeout, nowait=nowait)
 
     def _saw_the_newest(self) -> bool:
         # After a step aside, the session's base belongs to the reservation of ids, not to the script.
@@ -186,16 +167,14 @@ class CooperativeTransaction(Transaction):
         return None
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        if self._row_deadline is None:
-            self._row_deadline = monotonic() + self._longest_wait
-        if not self._has_time_for_rows():
+        if monotonic() >= (deadline := self.deadline.for_rows()):
             raise still_locked(blocked.by)
         with suppress(LeaseLost, HostLost):
             session.step_aside()
             # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
             if self._end_turn(session, self._pins() if session.base == self._script_base else Pins(), blocked):
                 assert self._claim is not None
-                self._claim.wait(blocked, self._row_deadline, self._timeout)
+                self._claim.wait(blocked, deadline, self._timeout)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)

@@ -46,8 +46,8 @@ from .read_committed import LockingTransaction, ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
+from .waiting.deadline import Deadline, Limits, wait_for_turn
 from .waiting.modes import POLICIES, Mode
-from .waiting.patience import patiently
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
@@ -95,10 +95,11 @@ class Executor:
         self._transaction_mode = transaction_mode or ""
         self._pragmas: dict[str, int] = {}
 
-    @property
-    def _patience(self) -> float:
-        """The seconds beyond the timeout for which a write waits for other writers."""
-        return self._node.config.apply_timeout if self.read_committed and self._patient and self.timeout else 0.0
+    def _new_deadline(self) -> Deadline:
+        apply_timeout = self._node.config.apply_timeout
+        return Deadline(
+            Limits.of(self.timeout, apply_timeout, read_committed=self.read_committed, patient=self._patient)
+        )
 
     def finish(self, action: Callable[[], None]) -> None:
         """Run ``action``, such as a commit or rollback, which may end the open transaction.
@@ -144,6 +145,7 @@ class Executor:
             self._begin(self.begin_word or self._transaction_mode)
         transaction = self.transaction
         if transaction is not None:
+            transaction.deadline.restart()
             if transaction.lost is not None and classified.kind is not Kind.ROLLBACK:
                 transaction.check()
             if classified.kind is Kind.READ:
@@ -340,25 +342,29 @@ class Executor:
         """
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
-        deadline = monotonic() + self.timeout + self._patience
+        deadline = self._new_deadline()
+        until = deadline.for_turn()
         near_locks = self.read_committed and self._is_near_locks(sql)
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
             try:
                 if not schema.is_direct(sql, classified, parameters):
-                    result = self._try(sql, parameters, classified, pragmas)
+                    result = self._try(sql, parameters, classified, pragmas, deadline)
                 elif near_locks:
-                    result = self._try(self._with_log_time(sql, classified), parameters, classified, pragmas)
+                    timed = self._with_log_time(sql, classified, deadline)
+                    result = self._try(timed, parameters, classified, pragmas, deadline)
                 else:
-                    result = self._send(sql, parameters, classified, pragmas, schema.definitions)
+                    result = self._send(
+                        sql, parameters, classified, pragmas, deadline, definitions=schema.definitions
+                    )
             except NeedsTrial:
                 near_locks = True
                 continue
             except (LeaseLost, TransactionConflict) as error:
                 self._readers.forget_schema()
                 self.counting.changes = changes
-                if monotonic() >= deadline:
+                if monotonic() >= until:
                     raise LeaseTimeout(
                         f"database is locked: the write had to start over too often: {error}"
                     ) from error
@@ -374,17 +380,24 @@ class Executor:
             return bool(holders := read_holders(connection)) and may_be_blocked(connection, holders, sql)
         return False
 
-    def _with_log_time(self, sql: str, classified: Classified) -> str:
+    def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
         """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
         if "raftsqlite_time" not in classified.functions:
             return sql
-        now = f"({patiently(lambda _: self._node.log_time(writes=True), self.timeout, self._patience)})"
+        now = f"({wait_for_turn(lambda _: self._node.log_time(writes=True), deadline.limits, deadline.for_turn())})"
         for call in reversed(list(_LOG_TIME.finditer(masked(sql)))):
             sql = sql[: call.start()] + now + sql[call.end() :]
         return sql
 
     def _send(
-        self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], definitions: int | None
+        self,
+        sql: str,
+        parameters: Any,
+        classified: Classified,
+        pragmas: dict[str, int],
+        deadline: Deadline,
+        *,
+        definitions: int | None,
     ) -> Result:
         """Send a write straight to the log, without a trial on scratch, and return the result.
 
@@ -404,7 +417,7 @@ class Executor:
         )
         began = monotonic()
         try:
-            result = patiently(lambda seconds: submit(timeout=seconds), self.timeout, self._patience)
+            result = wait_for_turn(lambda seconds: submit(timeout=seconds), deadline.limits, deadline.for_turn())
         except StatementError as error:
             self.counting.changes = 0
             self._warn_if_long(sql, began)
@@ -420,14 +433,16 @@ class Executor:
         if monotonic() - began > WARN_AFTER_SECONDS:
             warn_if_others_waited(self._node, sql, caller())
 
-    def _try(self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int]) -> Result:
+    def _try(
+        self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], deadline: Deadline
+    ) -> Result:
         """Run a write on scratch first, and commit the write only afterwards.
 
         A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
         if the caller should run the write again.
         """
-        allowance = Allowance(self.timeout, self.timeout + self._node.config.apply_timeout, autocommit=True)
-        transaction = self.transaction = self._new(Mode.DEFERRED, allowance=allowance)
+        allowance = Allowance(self.timeout, deadline.limits.statement, autocommit=True)
+        transaction = self.transaction = self._new(Mode.DEFERRED, deadline, allowance=allowance)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:
@@ -532,7 +547,7 @@ class Executor:
         return Answer()
 
     def _begin(self, word: str = "", *, implicit: bool = False) -> None:
-        transaction = self._new(self._mode_for(word.upper()), implicit=implicit)
+        transaction = self._new(self._mode_for(word.upper()), self._new_deadline(), implicit=implicit)
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
         self.transaction = transaction
 
@@ -549,12 +564,12 @@ class Executor:
             return Mode.IMMEDIATE
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
-    def _new(self, mode: Mode, **options: Any) -> Transaction:
+    def _new(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         policy = POLICIES[mode]
         locking = LockingTransaction if policy.checks_reads else ReadCommittedTransaction
         kind = locking if policy.locks_rows else CooperativeTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        return kind(self._node, self._readers, self.timeout, mode=mode, patience=self._patience, **options)
+        return kind(self._node, self._readers, deadline, mode=mode, **options)
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""

@@ -30,7 +30,7 @@ from typing import NamedTuple
 import apsw
 
 from ..common.clock import monotonic
-from ..exceptions import HostLost, LeaseTimeout, TransactionConflict
+from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -41,6 +41,7 @@ from .errors import from_statement, operational
 from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
+from .waiting.deadline import Deadline, is_outage, wait_for_turn
 from .waiting.modes import POLICIES, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
@@ -92,7 +93,8 @@ class Transaction(ABC):
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``allowance``
     limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
     functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
-    on which a statement ran on scratch, and ``new_rows`` has the ids that the transaction was given.
+    on which a statement ran on scratch, and ``new_rows`` has the ids that the transaction was given. ``deadline``
+    ends the waits of the current statement, and the executor restarts it for the next.
     """
 
     takes_locks = False
@@ -101,7 +103,7 @@ class Transaction(ABC):
         self,
         node: Node,
         readers: Readers,
-        timeout: float,
+        deadline: Deadline,
         *,
         mode: Mode = Mode.DEFERRED,
         implicit: bool = False,
@@ -109,10 +111,11 @@ class Transaction(ABC):
         fences: Sequence[Fence] = (),
     ) -> None:
         self._node = node
-        self._timeout = timeout
+        self.deadline = deadline
+        self._timeout = deadline.limits.cluster
         self._readers = readers
         self._implicit = implicit
-        self._allowance = Allowance(wanted=timeout) if allowance is None else allowance
+        self._allowance = Allowance(wanted=self._timeout) if allowance is None else allowance
         self._seed = secrets.randbits(63)
         self._id = f"{self._seed & 0xFFFFFFFF:08x}"
         self._began = monotonic()
@@ -138,7 +141,6 @@ class Transaction(ABC):
         self._slowest = _NOTABLE_SECONDS
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
-        self._row_deadline: float | None = None  # set once the current statement has met a row lock
         self._waits_for_row = False
         self.seen: Base | None = None
         self.new_rows = NewRows()
@@ -196,8 +198,7 @@ class Transaction(ABC):
         The application has requested a lock, as with ``select_for_update()``, and so does not expect to have to
         retry.
         """
-        config = self._node.config
-        idle = 0.0 if config.fixed_lease_timeout else self._timeout + config.apply_timeout
+        idle = 0.0 if self._node.config.fixed_lease_timeout else self.deadline.limits.statement
         self._allow(self._allowance.staying()._replace(idle=max(idle, self._allowance.idle)))
 
     def _allow(self, allowance: Allowance) -> None:
@@ -287,9 +288,9 @@ class Transaction(ABC):
         self._readers.drain()
         self._pragmas, self._reason, self._latest = dict(pragmas), reason, reason
         self._caller = caller()
-        deadline = monotonic() + self._timeout
+        deadline = self.deadline.for_turn()
         if unless_empty is None:
-            session = self._begin(deadline, nowait=nowait)
+            session = self._begin_at_once() if nowait else self._begin(deadline)
         else:
             begun = self._begin_unless_empty(unless_empty, deadline)
             if begun is None:
@@ -315,8 +316,23 @@ class Transaction(ABC):
         if self.defer_foreign_keys:
             self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
 
-    def _begin(self, deadline: float, *, nowait: bool = False) -> WriteSession:
-        timeout, author = max(deadline - monotonic(), 0.0), self._author()
+    def _begin(self, deadline: float) -> WriteSession:
+        return wait_for_turn(self._request_turn, self.deadline.limits, deadline)
+
+    def _begin_at_once(self) -> WriteSession:
+        """Begin a session for a SELECT with NOWAIT, which concerns only rows if the transaction locks rows."""
+        if not self.takes_locks:
+            return self._request_turn(self._timeout, nowait=True)
+        try:
+            return self._request_turn(self._timeout)
+        except (LeaseTimeout, Unavailable) as error:
+            if is_outage(error):
+                raise
+            why = str(error).removeprefix("database is locked: ")
+            raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
+
+    def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
+        deadline, author = monotonic() + timeout, self._author()
         while True:
             try:
                 return self._node.begin(
@@ -335,10 +351,6 @@ class Transaction(ABC):
                     raise LeaseTimeout(
                         "database is locked: the transaction repeatedly lost the write lease"
                     ) from None
-
-    def _latest_deadline(self, deadline: float) -> float:
-        """Return the time until which a wait with that deadline continues while other writers have the turn."""
-        return deadline
 
     def _author(self) -> Author:
         return Author(self._id, os.getpid(), threading.current_thread().name, monotonic() - self._began)
@@ -380,7 +392,7 @@ class Transaction(ABC):
                     self._waits_for_row = True
                     self._wait_for_row(session, cause)
                     self._waits_for_row = False
-                    deadline = monotonic() + self._timeout
+                    deadline = self.deadline.for_turn()
                 if type(cause) is Moved:
                     session.resume()
                 elif cause is not None:
@@ -388,10 +400,12 @@ class Transaction(ABC):
                     session = self._begin(deadline)
                 self._check_lineage(session.base)
                 self.seen = session.base
+                began = monotonic()
                 self._check_script(session)
+                self.deadline.postpone(monotonic() - began)
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
-                if monotonic() < self._latest_deadline(deadline) or isinstance(error, RowLocked):
+                if monotonic() < deadline or isinstance(error, RowLocked):
                     continue
                 session.rollback()
                 raise _not_in_time(error) from error
@@ -431,7 +445,7 @@ class Transaction(ABC):
         assert self.session is not None
         session, self.session = self.session, None
         try:
-            self.session = self._run_again(session, monotonic() + self._timeout, cause)
+            self.session = self._run_again(session, self.deadline.for_turn(), cause)
         except BaseException as error:
             self._lose(error)
             raise
@@ -455,7 +469,7 @@ class Transaction(ABC):
         conflict. With ``nowait``, a locked row raises LeaseTimeout at once. A ``movable`` SELECT may raise SlowRead.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
-        self._latest, self._row_deadline, self.inserted = sql, None, None
+        self._latest, self.inserted = sql, None
         try:
             result = self._run(statement, nowait=nowait, movable=movable)
         except StatementError as error:
@@ -516,7 +530,8 @@ class Transaction(ABC):
         try:
             return self.session.execute(statement, movable=movable)
         finally:
-            if (seconds := monotonic() - began) > self._slowest:
+            self.deadline.postpone(seconds := monotonic() - began)
+            if seconds > self._slowest:
                 self._slowest, self._notable = seconds, (statement.sql, caller())
 
     # ---- savepoints
@@ -572,7 +587,9 @@ class Transaction(ABC):
     def commit(self) -> None:
         """Run COMMIT. This ends the transaction, unless a deferred foreign key violation raises IntegrityError."""
         self.check()
-        self._latest, self._row_deadline = "COMMIT", None
+        self._latest = "COMMIT"
+        if not self._allowance.autocommit:  # the COMMIT of an autocommit write is part of that statement
+            self.deadline.restart()
         changed = any(step.undone and step.sent for step in self._net)
         try:
             if changed or not self._saw_the_newest():
@@ -604,24 +621,17 @@ class Transaction(ABC):
         return self.session.base == read_base(self._readers.idle().connection)
 
     def _commit(self) -> None:
-        deadline = monotonic() + self._timeout
         while True:
             assert self.session is not None
             try:
                 self._send_commit(self.session, [step.statement for step in self._net if step.sent])
             except (Moved, LeaseLost, HostLost) as error:
-                if monotonic() >= self._latest_deadline(deadline) and not isinstance(error, RowLocked):
+                if monotonic() >= self.deadline.for_statement() and not isinstance(error, RowLocked):
                     raise _not_in_time(error) from error
                 self._rebase(error)
-                if self._has_time_for_rows():
-                    deadline = monotonic() + self._timeout
             else:
                 self.seen = None
                 return
-
-    def _has_time_for_rows(self) -> bool:
-        """Return whether the current statement has met a row lock, and is within the limit for such waits."""
-        return self._row_deadline is not None and monotonic() < self._row_deadline
 
     @abstractmethod
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:

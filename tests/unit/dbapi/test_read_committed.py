@@ -13,6 +13,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import read_committed, row_claim, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.waiting import deadline
 from django_raftsqlite.exceptions import (
     IntegrityError,
     LeaseTimeout,
@@ -241,7 +242,8 @@ def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site,
 
     def late_and_lost(*arguments, **options):
         monkeypatch.setattr(site.node, "begin", begin)
-        monkeypatch.setattr(transaction, "monotonic", lambda: late)
+        for module in (transaction, deadline):
+            monkeypatch.setattr(module, "monotonic", lambda: late)
         session = begin(*arguments, **options)
         session.rollback()
         return session

@@ -1,0 +1,100 @@
+"""How long a statement waits for other writers: the limits of a connection, and the deadline of a statement."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+from ...common.clock import monotonic
+from ...exceptions import LeaseTimeout, Unavailable
+
+RETRY_SECONDS = 0.05
+
+T = TypeVar("T")
+
+
+class Limits(NamedTuple):
+    """A connection's longest waits, in seconds.
+
+    - ``cluster``: for a leader, a host or the outcome of a write.
+    - ``turn`` and ``row``: for the turn to write, and for locked rows.
+    - ``statement``: for turns and rows together.
+
+    The host stops the clock of a wait while one long statement is applied (``node/telemetry/clocks.py``).
+    """
+
+    cluster: float
+    turn: float
+    row: float
+    statement: float
+
+    @classmethod
+    def of(cls, timeout: float, apply_timeout: float, *, read_committed: bool, patient: bool) -> Limits:
+        """Return a connection's limits. A service's connection has a deadline of its own, and is not ``patient``."""
+        long = timeout + apply_timeout
+        turn = long if patient and read_committed and timeout else timeout
+        return cls(cluster=timeout, turn=turn, row=long if patient else timeout, statement=long)
+
+
+class Deadline:
+    """The end of one statement's waits for other writers, as times of ``monotonic()``.
+
+    The clock starts at the statement's first wait. The thread that holds the Connection's lock owns the object.
+    """
+
+    __slots__ = ("_ends", "_rows_end", "limits")
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self._ends: float | None = None
+        self._rows_end: float | None = None
+
+    def restart(self) -> None:
+        """Begin the next statement."""
+        self._ends = self._rows_end = None
+
+    def postpone(self, seconds: float) -> None:
+        """Leave out some seconds in which the statement did not wait, but worked."""
+        if self._ends is not None:
+            self._ends += seconds
+
+    def for_statement(self) -> float:
+        """Return the end of all waits."""
+        if self._ends is None:
+            self._ends = monotonic() + self.limits.statement
+        return self._ends
+
+    def for_turn(self) -> float:
+        """Return the end of a wait for the turn that begins now."""
+        return min(monotonic() + self.limits.turn, self.for_statement())
+
+    def for_rows(self) -> float:
+        """Return the end of the waits for rows, of which the first may begin now."""
+        if self._rows_end is None:
+            self._rows_end = monotonic() + self.limits.row
+        return min(self._rows_end, self.for_statement())
+
+
+def is_outage(error: LeaseTimeout | Unavailable) -> bool:
+    """Return whether a wait failed because the cluster is down, rather than because of other writers."""
+    # A wait that ends while the lease passes from one writer to the next is reported as "too slow".
+    return isinstance(error, Unavailable) and (error.reason != "too slow" or error.long_outage)
+
+
+def wait_for_turn(attempt: Callable[[float], T], limits: Limits, until: float) -> T:
+    """Call ``attempt(seconds)``, and repeat it ``until`` a time if only other writers are in the way.
+
+    The call is repeated only after an error that says that nothing was executed.
+    """
+    seconds = min(limits.cluster, max(until - monotonic(), 0.0))
+    while True:
+        try:
+            return attempt(seconds)
+        except (LeaseTimeout, Unavailable) as error:
+            left = until - monotonic()
+            if is_outage(error) or limits.turn == limits.cluster or left <= 0:
+                raise
+            # Behind a known holder, wait in one piece, since each attempt joins the end of the queue.
+            seconds = min(limits.turn if isinstance(error, LeaseTimeout) else limits.cluster, left)
+            time.sleep(RETRY_SECONDS)
