@@ -619,9 +619,9 @@ class HostedNode(Calls):
     def _revoke_idle_turn(self, now: float) -> None:
         """Revoke the turn of an idle transaction that fails to step aside, as when its process is frozen."""
         turn = self._lease_queue.holder
-        if turn is not None and not turn.busy and self._lane.turn is turn and self._lease_queue.is_overdue(turn, now):
+        if turn is not None and self._lane.is_idle(turn) and self._lease_queue.is_overdue(turn, now):
             self._lease_queue.revoke(
-                turn, f"it was idle for {now - turn.used:.1f} s while others waited for the write lease"
+                turn, f"it was idle for {now - turn.timer.used:.1f} s while others waited for the write lease"
             )
 
     # The apply thread ---------------------------------------------------------------------------------------

@@ -47,7 +47,8 @@ class Running:
 
     def is_worth_moving(self, turn: Turn) -> bool:
         """Return whether the turn's movable SELECTs have taken longer than repeating its other statements would."""
-        return self.movable and turn.reading + self.seconds > max(_MOVE_AFTER_SECONDS, turn.replay - turn.reading)
+        reading, replay = turn.timer.reading, turn.timer.replay
+        return self.movable and reading + self.seconds > max(_MOVE_AFTER_SECONDS, replay - reading)
 
     def ignores_interrupt(self) -> bool:
         """Return whether the statement has kept running for more than a second after being interrupted.
@@ -65,7 +66,7 @@ class Running:
         seconds = self.seconds
         if seconds > _CHECK_AFTER_SECONDS and turn.gone():
             return "the process that ran it has ended"
-        allowance = turn.allowance
+        allowance = turn.timer.allowance
         if self.meant:
             return None
         if seconds > allowance.at_most:
@@ -75,7 +76,7 @@ class Running:
         if wanted and seconds > allowance.wanted and (allowance.autocommit or self._may_be_endless()):
             if not allowance.patience:
                 return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
-            if monotonic() - turn.oldest_waiter > allowance.patience - _HANDOVER_SECONDS:
+            if monotonic() - turn.timer.oldest_waiter > allowance.patience - _HANDOVER_SECONDS:
                 return _describe_interrupt(seconds, 'other writers have waited for OPTIONS["apply_timeout"]')
         return None
 

@@ -66,7 +66,7 @@ class LocalSession:
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
-            self._turn.last, self._turn.ran = statements[-1].sql, True
+            self._turn.last = statements[-1].sql
         results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
         return results
 
@@ -76,12 +76,10 @@ class LocalSession:
 
     def allow(self, allowance: Allowance) -> None:
         """Replace the time limits for this transaction's statements."""
-        turn = self._turn
-        turn.allowance, turn.urgency, turn.steps_aside = allowance, Urgency.NONE, False
+        self._turn.timer.stay(allowance)
 
     def step_aside(self) -> Urgency:
-        self._turn.steps_aside = True
-        return self._turn.urgency
+        return self._turn.timer.step_aside()
 
     @property
     def in_transaction(self) -> bool:

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 import apsw
 
-from ...common.clock import monotonic
 from ...sqlite.entry import (
     Base,
     Outcome,
@@ -87,6 +86,10 @@ class ScratchLane:
         """The turn whose transaction is on scratch at this moment, or None. Any thread."""
         return self._turn
 
+    def is_idle(self, turn: Turn) -> bool:
+        """Return whether a turn's transaction is on scratch, between two statements. Any thread."""
+        return self._turn is turn and not turn.timer.busy
+
     def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
         """Begin or restart a transaction on scratch, and return the state on which the transaction is based.
 
@@ -101,8 +104,10 @@ class ScratchLane:
                 if self._turn is not turn:
                     self._turn.lost = self._turn.lost or "another transaction of this node got the write lease"
                 self._scratch_back()
-            self._turn, turn.replay, turn.reading = turn, 0.0, 0.0
-            with _Busy(turn):
+            self._turn = turn
+            turn.timer.enter_scratch()
+            turn.timer.begin_work()
+            try:
                 while True:
                     turn.moved = False
                     base = None if self._applying else self._stack_unless_interrupted(turn, pragmas)
@@ -113,6 +118,8 @@ class ScratchLane:
                         raise LeaseLost("the previous transaction is still being committed or applied")
                     self._settled.wait(seconds)
                     self._check_lease(turn)
+            finally:
+                turn.timer.end_work(replayed=False)
 
     def execute(
         self, turn: Turn, statements: Sequence[Statement], *, movable: bool = False
@@ -123,7 +130,7 @@ class ScratchLane:
         SlowRead if ``movable``, and LeaseLost; in all cases, none of the transaction's changes remain on scratch.
         """
         results: list[Ran] = []
-        with self._mutex, _Working(self, turn):
+        with self._mutex, _Working(self, turn, movable=movable):
             for statement in statements:
                 running = self._running = Running(statement.sql, meant=self._scratch.changed_schema, movable=movable)
                 try:
@@ -152,7 +159,6 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
-                    turn.reading += running.seconds if movable else 0.0
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
@@ -210,7 +216,7 @@ class ScratchLane:
         """
         with self._mutex, _Working(self, turn):
             request.seen = self._scratch.seen()
-            alone = request.solo or self._scratch.changed_schema or turn.worked > MAX_WORK_SECONDS
+            alone = request.solo or self._scratch.changed_schema or turn.timer.worked > MAX_WORK_SECONDS
             alone = alone or len(request.payload) > MAX_PENDING_BYTES
             self._turn = None
             if alone:
@@ -242,7 +248,7 @@ class ScratchLane:
 
     def interrupt(self, turn: Turn) -> None:
         """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
-        if self._turn is turn and turn.busy:
+        if self._turn is turn and turn.timer.busy:
             self._scratch.interrupt()
 
     @contextmanager
@@ -304,7 +310,7 @@ class ScratchLane:
         """Hold the mutex with scratch rolled back, interrupting any statement that is running on scratch."""
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             turn = self._turn
-            if turn is not None and turn.busy:
+            if turn is not None and turn.timer.busy:
                 turn.moved = True
                 self._scratch.interrupt()
         try:
@@ -412,50 +418,26 @@ class ScratchLane:
         self._check(turn)
 
 
-class _Busy:
-    """A context manager that marks a turn as busy, and adds the elapsed time to the turn's working time.
+class _Working:
+    """A context manager that reports a transaction's work on scratch to its timer. Use under ScratchLane's mutex.
 
-    This is a class rather than a generator because a class is faster, and every statement uses one.
+    Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch. This is a class rather than
+    a generator because a class is faster, and every statement uses one.
     """
 
-    __slots__ = ("_began", "_turn")
+    __slots__ = ("_lane", "_movable", "_turn")
 
-    def __init__(self, turn: Turn) -> None:
-        self._turn = turn
-        self._began = 0.0
-
-    def __enter__(self) -> None:
-        turn = self._turn
-        self._began = monotonic()
-        turn.idled += max(self._began - max(turn.used, turn.wanted_since), 0.0)
-        turn.busy = True
-
-    def __exit__(self, *_: object) -> None:
-        turn = self._turn
-        turn.busy = False
-        turn.used = monotonic()
-        turn.worked += turn.used - self._began
-
-
-class _Working(_Busy):
-    """A context manager that measures how long a transaction works on scratch. Use under ScratchLane's mutex.
-
-    Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch.
-    """
-
-    __slots__ = ("_lane",)
-
-    def __init__(self, lane: ScratchLane, turn: Turn) -> None:
-        super().__init__(turn)
+    def __init__(self, lane: ScratchLane, turn: Turn, *, movable: bool = False) -> None:
         self._lane = lane
+        self._turn = turn
+        self._movable = movable
 
     def __enter__(self) -> None:
         self._lane._check_place(self._turn)
-        super().__enter__()
+        self._turn.timer.begin_work(statement=True)
 
     def __exit__(self, *exc_info: object) -> None:
-        super().__exit__(*exc_info)
-        self._turn.replay += self._turn.used - self._began
+        self._turn.timer.end_work(replayed=True, movable=self._movable)
         if isinstance(exc_info[1], Blocked):
             raise RowLocked(*exc_info[1].args) from None
         if isinstance(exc_info[1], apsw.InterruptError):

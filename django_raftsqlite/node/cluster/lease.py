@@ -12,28 +12,16 @@ from math import inf
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
-from ..api import MAX_PAUSE_SECONDS, NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside, Urgency
+from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
 from ..messages import Host
 from ..threads import Applied, Latch
+from .turn_timer import TurnTimer
 
 UNUSABLE_LEASE_SECONDS = 0.1
 """The time, in seconds, that a node may keep the lease while it is still applying earlier log entries.
 
 The limit applies only while other nodes wait for the lease.
 """
-
-ASK_AGAIN_SECONDS = 0.003
-GRACE_SECONDS = 1.0
-"""The time that a transaction's process gets to step aside, after which the turn is revoked."""
-LOCKING_GRACE_SECONDS = 3.5
-"""The same for a transaction whose row locks would be lost with the turn. They must survive a stall of 3 s."""
-PUBLISH_AFTER_SECONDS = 0.5
-"""The idle time after which a transaction publishes its row locks even if nobody waits, so as to outlive the host.
-
-The time is no shorter than a watcher's poll, which therefore need not be woken for it.
-"""
-PINNING_FACTOR = 20
-"""How many times as long as its statements ran a transaction may take to write its ids into them."""
 
 
 class TurnDenied(Exception):
@@ -59,8 +47,8 @@ class Turn(Latch[int | TurnDenied]):
     monotonic seconds. The following attributes describe the transaction:
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
-    - ``what`` is the first statement, and ``last`` the latest one if ``ran`` is true.
-    - ``allowance`` has the time limits for each statement.
+    - ``what`` is the first statement, and ``last`` the latest one.
+    - ``timer`` has the time limits, and knows when the transaction should step aside.
     - ``gone()`` returns whether the transaction's process has ended, and may be called from any thread.
     - ``since`` is the time when the transaction began.
     - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
@@ -69,44 +57,25 @@ class Turn(Latch[int | TurnDenied]):
 
     - ``lost`` is the reason why the turn was revoked.
     - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
-    - ``busy`` means that a statement is running, and ``used`` is the time of the last activity.
-    - ``worked`` is the total seconds of work, and ``replay`` the seconds spent on the statements now on scratch.
-    - ``reading`` is the part of ``replay`` that went into SELECTs which could have run on a reader.
-    - ``oldest_waiter`` is the earliest time at which a writer that waits for this turn may have begun to wait.
-    - ``step_aside_requested_at`` is the time of the last request to step aside, and ``urgency`` its kind.
-    - ``wanted_since`` is the time since which others wait, and ``idled`` the sum of the pauses that have ended since.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
-    - ``steps_aside`` means that the transaction is stepping aside.
     """
 
     __slots__ = (
-        "allowance",
         "author",
         "began",
-        "busy",
         "claim",
         "committing",
         "ended",
         "gone",
-        "idled",
         "last",
         "lost",
         "moved",
         "needs_committed",
         "nowait",
-        "oldest_waiter",
-        "ran",
-        "reading",
-        "replay",
         "since",
-        "step_aside_requested_at",
-        "steps_aside",
-        "urgency",
-        "used",
-        "wanted_since",
+        "timer",
         "what",
         "who",
-        "worked",
     )
 
     def __init__(
@@ -123,7 +92,7 @@ class Turn(Latch[int | TurnDenied]):
         self.who = who
         self.what = " ".join(what.split())[:120]
         self.nowait = nowait
-        self.allowance = allowance
+        self.timer = TurnTimer(allowance, takes_locks=author.takes_locks)
         self.gone = gone
         self.author = author
         self.last = what
@@ -131,29 +100,9 @@ class Turn(Latch[int | TurnDenied]):
         self.committing = False
         self.claim = b""
         self.lost: str | None = None
-        self.moved = False
-        self.busy = False
-        self.worked = self.replay = self.reading = self.idled = 0.0
-        self.wanted_since = self.oldest_waiter = inf
-        self.urgency = Urgency.NONE
-        self.step_aside_requested_at = -inf
-        self.ran = self.steps_aside = self.needs_committed = False
-        self.began = self.used = monotonic()
+        self.moved = self.needs_committed = False
+        self.began = monotonic()
         self.since = self.began - author.age
-
-    @property
-    def pause(self) -> float:
-        """The idle time, in seconds, after which the transaction should give up its turn for waiting writers.
-
-        To continue later, the transaction must run its statements again. The value is at least twice the time that
-        this takes, so a transaction spends at most half as long repeating statements as it spends idle.
-        """
-        return max(self.allowance.pause, 2 * self.replay)
-
-    @property
-    def publishes_at(self) -> float:
-        """The time at which the transaction, if it stays idle, should step aside even though nobody waits."""
-        return self.used + max(self.pause, PUBLISH_AFTER_SECONDS) if self.author.takes_locks else inf
 
     @property
     def state(self) -> str:
@@ -164,7 +113,7 @@ class Turn(Latch[int | TurnDenied]):
             return "waiting for the write lease"
         if self.lost is not None:
             return "idle, without the write lease"
-        return "running" if self.busy else "idle, with the write lease"
+        return "running" if self.timer.busy else "idle, with the write lease"
 
     @property
     def latest(self) -> str:
@@ -366,13 +315,8 @@ class LeaseQueue:
                 while (now := monotonic()) < end:
                     turn, due = self._holder, inf
                     if turn is not None and turn.author.watcher == watcher:
-                        blocks = self._blocking_holder() is turn
-                        working = turn.busy or not turn.ran or turn.steps_aside
-                        again = (now if working else turn.step_aside_requested_at) + ASK_AGAIN_SECONDS
-                        due = max(self._due(turn) if blocks else turn.publishes_at, again)
-                        if due <= now:
-                            turn.step_aside_requested_at = now
-                            turn.urgency = Urgency.NOW if blocks and self._limit(turn) <= now else Urgency.IF_SAFE
+                        self._blocking_holder()
+                        if (due := turn.timer.ask_if_due(now, self._lease_timeout, self._closes)) <= now:
                             return turn.author.transaction
                     changed.wait(min(due, end) - now)
                 return ""
@@ -387,42 +331,26 @@ class LeaseQueue:
 
     def is_overdue(self, turn: Turn, now: float) -> bool:
         """Return whether an idle holder's time is over, and its process has failed to step aside."""
-        if not turn.author.watcher:
-            return now >= self._limit(turn)
-        grace = LOCKING_GRACE_SECONDS if turn.author.takes_locks and turn.ran else GRACE_SECONDS
-        grace += PINNING_FACTOR * turn.replay if turn.steps_aside else 0.0
-        return now >= max(self._limit(turn), max(self._due(turn), turn.used, turn.wanted_since) + grace)
-
-    def _limit(self, turn: Turn) -> float:
-        """Return the time at which an idle holder must give up its turn, even if it then conflicts."""
-        idle = max(self._lease_timeout, turn.allowance.idle)
-        if turn.allowance.steps_aside == StepsAside.SOON:
-            idle += turn.pause
-        return min(turn.used + idle, self._closes)
-
-    def _due(self, turn: Turn) -> float:
-        """Return the time at which an idle holder is asked to step aside: after one long pause, or many short."""
-        in_all = max(turn.used, turn.wanted_since) + max(turn.pause, 2 * MAX_PAUSE_SECONDS) - turn.idled
-        return min(turn.used + turn.pause, in_all, self._limit(turn))
+        limit = turn.timer.limit(self._lease_timeout, self._closes)
+        return now >= (turn.timer.revokes_at(limit) if turn.author.watcher else limit)
 
     def _blocking_holder(self) -> Turn | None:
-        """Return the holder if it keeps others waiting. For a concurrent transaction, lock requests count too."""
+        """Return the holder if it keeps others waiting, and tell its timer."""
         turn = self._holder
         if turn is None:
             return None
-        if self.wanted or self._closes < inf or (self.contested and turn.allowance.steps_aside == StepsAside.SOON):
-            turn.wanted_since = min(turn.wanted_since, monotonic())
-            local = self._waiting[0].began if self._waiting else inf
-            turn.oldest_waiter = min(turn.oldest_waiter, local, self._oldest_remote)
+        soon = turn.timer.allowance.steps_aside == StepsAside.SOON
+        if self.wanted or self._closes < inf or (self.contested and soon):
+            turn.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
             return turn
-        turn.wanted_since = inf
+        turn.timer.nobody_waits()
         return None
 
     def _wake_watcher(self) -> None:
         turn = self._blocking_holder()
         if turn is not None and turn.author.watcher in self._watchers:
             changed, end = self._watchers[turn.author.watcher]
-            if self._due(turn) < end:
+            if turn.timer.due(turn.timer.limit(self._lease_timeout, self._closes)) < end:
                 changed.notify()
 
     def _next(self) -> None:
@@ -434,7 +362,8 @@ class LeaseQueue:
         while self._index is not None and self._waiting and self._closes == inf:
             turn = self._waiting.popleft()
             turn.claim = self._claim or b""
-            turn.began = turn.used = monotonic()
+            turn.began = monotonic()
+            turn.timer.start()
             self._holder = turn
             if turn.set(self._index):
                 self._wake_watcher()

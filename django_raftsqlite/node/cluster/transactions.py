@@ -68,7 +68,7 @@ class Transactions:
         with self._mutex:
             if self._open.get(name) is turn:
                 del self._open[name]
-                self._over.append((name, STEPPED_ASIDE if turn.steps_aside else how))
+                self._over.append((name, STEPPED_ASIDE if turn.timer.steps_aside else how))
 
     def open_turns(self) -> list[Turn]:
         """Return the turns that are awaited or held, or whose COMMITs are under way."""

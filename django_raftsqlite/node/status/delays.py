@@ -46,7 +46,7 @@ class Delays:
         """Yield those for whose turn, rows or log entry another writer is waiting."""
         queue, holders = self._lease_queue, self._holders()
         turn, working = queue.holder, self._applier.working()
-        if turn is not None and turn.ran and queue.wanted:
+        if turn is not None and turn.timer.ran and queue.wanted:
             yield turn.author.transaction
         for name, waiter in holders.items():
             if waiter.wanted is not None:

@@ -166,7 +166,7 @@ def test_code_whose_last_transaction_was_brief_may_pause_longer_until_it_steps_a
         with connection.lock:
             connection.execute("BEGIN")
             connection.execute(FIRST)
-            pauses.append(site.node.backend()._lease_queue.holder.allowance.pause)
+            pauses.append(site.node.backend()._lease_queue.holder.timer.allowance.pause)
         if idles:
             site.rows(VISIT)
             clock[0] += 1

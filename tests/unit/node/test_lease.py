@@ -398,4 +398,4 @@ def test_writers_that_are_announced_with_the_grant_may_be_as_old_as_the_claim(
     now = 40.0
     leader.grant()
     leader.turns.wanted_by_others(leader.asked[-1], run)
-    assert first.oldest_waiter == oldest
+    assert first.timer.oldest_waiter == oldest

@@ -1,0 +1,159 @@
+"""The timers of a turn: how long its transaction has worked and idled, and when it should let others pass."""
+
+from __future__ import annotations
+
+from math import inf
+
+from ...common.clock import monotonic
+from ..api import MAX_PAUSE_SECONDS, Allowance, StepsAside, Urgency
+
+ASK_AGAIN_SECONDS = 0.003
+GRACE_SECONDS = 1.0
+"""The time that a transaction's process gets to step aside, after which the turn is revoked."""
+LOCKING_GRACE_SECONDS = 3.5
+"""The same for a transaction whose row locks would be lost with the turn. They must survive a stall of 3 s."""
+PUBLISH_AFTER_SECONDS = 0.5
+"""The idle time after which a transaction publishes its row locks even if nobody waits, so as to outlive the host.
+
+The time is no shorter than a watcher's poll, which therefore need not be woken for it.
+"""
+PINNING_FACTOR = 20
+"""How many times as long as its statements ran a transaction may take to write its ids into them."""
+
+
+class TurnTimer:
+    """The timers of one turn. Only this class writes them, and any thread may read them.
+
+    Points in time are monotonic seconds. The transaction's thread reports its work:
+
+    - ``allowance`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
+    - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
+    - ``worked`` is the total of the work, and ``replay`` the part that went into the statements now on scratch.
+    - ``reading`` is the part of ``replay`` that went into SELECTs which could have run on a reader.
+
+    The lease queue reports the waiting writers, under its mutex:
+
+    - ``oldest_waiter`` is the earliest time at which one of them may have begun to wait.
+    - ``urgency`` is the kind of the last request to step aside.
+
+    Both write ``urgency`` only by assignment. If a request is lost in that race, the host asks again.
+    """
+
+    __slots__ = (
+        "_asked_at",
+        "_began",
+        "_idled",
+        "_takes_locks",
+        "_wanted_since",
+        "allowance",
+        "busy",
+        "oldest_waiter",
+        "ran",
+        "reading",
+        "replay",
+        "steps_aside",
+        "urgency",
+        "used",
+        "worked",
+    )
+
+    def __init__(self, allowance: Allowance, *, takes_locks: bool) -> None:
+        self.allowance = allowance
+        self._takes_locks = takes_locks
+        self.ran = self.busy = self.steps_aside = False
+        self.worked = self.replay = self.reading = 0.0
+        self.used = self._began = monotonic()
+        self._wanted_since = self.oldest_waiter = inf
+        self._idled = 0.0  # the sum of the pauses that have ended while others waited
+        self._asked_at = -inf
+        self.urgency = Urgency.NONE
+
+    # ---- the transaction's thread
+
+    def enter_scratch(self) -> None:
+        """Record that scratch holds none of the transaction's statements."""
+        self.replay = self.reading = 0.0
+
+    def begin_work(self, *, statement: bool = False) -> None:
+        """Record the end of a pause."""
+        self._began = monotonic()
+        self._idled += max(self._began - max(self.used, self._wanted_since), 0.0)
+        self.busy, self.ran = True, self.ran or statement
+
+    def end_work(self, *, replayed: bool, movable: bool = False) -> None:
+        """Record the beginning of a pause, after work that a rebase would repeat if it is ``replayed``."""
+        self.used, self.busy = monotonic(), False
+        seconds = self.used - self._began
+        self.worked += seconds
+        self.replay += seconds if replayed else 0.0
+        self.reading += seconds if movable else 0.0
+
+    def step_aside(self) -> Urgency:
+        """Record that the transaction is stepping aside, and return what the host has asked for."""
+        self.steps_aside = True
+        return self.urgency
+
+    def stay(self, allowance: Allowance) -> None:
+        """Record that the transaction continues its turn, with these limits."""
+        self.allowance, self.urgency, self.steps_aside = allowance, Urgency.NONE, False
+
+    # ---- the lease queue
+
+    def start(self) -> None:
+        """Record that the turn is granted."""
+        self.used = monotonic()
+
+    def others_wait(self, oldest: float) -> None:
+        """Record that others wait for the turn, perhaps since the time ``oldest``."""
+        self._wanted_since = min(self._wanted_since, monotonic())
+        self.oldest_waiter = min(self.oldest_waiter, oldest)
+
+    def nobody_waits(self) -> None:
+        """Record that the last waiter has left."""
+        self._wanted_since = inf
+
+    def ask_if_due(self, now: float, lease_timeout: float, closes: float) -> float:
+        """Return the time at which to ask the transaction to step aside. If that has come, record the request.
+
+        ``closes`` is the time by which the host must end all turns.
+        """
+        blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
+        working = self.busy or not self.ran or self.steps_aside
+        again = (now if working else self._asked_at) + ASK_AGAIN_SECONDS
+        due = max(self.due(limit) if blocks else self._publishes_at, again)
+        if due <= now:
+            self._asked_at = now
+            self.urgency = Urgency.NOW if blocks and limit <= now else Urgency.IF_SAFE
+        return due
+
+    def limit(self, lease_timeout: float, closes: float) -> float:
+        """Return the time at which the idle transaction must give up its turn, even if it then conflicts."""
+        idle = max(lease_timeout, self.allowance.idle)
+        if self.allowance.steps_aside == StepsAside.SOON:
+            idle += self._pause
+        return min(self.used + idle, closes)
+
+    def due(self, limit: float) -> float:
+        """Return the time at which the idle transaction should step aside: after one long pause, or many short."""
+        in_all = max(self.used, self._wanted_since) + max(self._pause, 2 * MAX_PAUSE_SECONDS) - self._idled
+        return min(self.used + self._pause, in_all, limit)
+
+    def revokes_at(self, limit: float) -> float:
+        """Return the time at which the transaction's process has failed to step aside."""
+        grace = LOCKING_GRACE_SECONDS if self._takes_locks and self.ran else GRACE_SECONDS
+        grace += PINNING_FACTOR * self.replay if self.steps_aside else 0.0
+        return max(limit, max(self.due(limit), self.used, self._wanted_since) + grace)
+
+    @property
+    def _pause(self) -> float:
+        """The idle time after which the transaction should give up its turn for waiting writers.
+
+        To continue later, the transaction must run its statements again. The value is at least twice the time that
+        this takes, so a transaction spends at most half as long repeating statements as it spends idle.
+        """
+        return max(self.allowance.pause, 2 * self.replay)
+
+    @property
+    def _publishes_at(self) -> float:
+        """The time at which the transaction, if it stays idle, should step aside even though nobody waits."""
+        return self.used + max(self._pause, PUBLISH_AFTER_SECONDS) if self._takes_locks else inf
