@@ -374,7 +374,7 @@ class Transaction(ABC):
     def _open_savepoints(self, session: WriteSession, deadline: float) -> WriteSession:
         try:
             session.repeat([savepoint_statement(savepoint.name) for savepoint in self._savepoints])
-        except (Moved, LeaseLost, HostLost) as error:
+        except (RowLocked, Moved, LeaseLost, HostLost) as error:
             return self._run_again(session, deadline, error)
         return session
 
@@ -383,7 +383,8 @@ class Transaction(ABC):
 
         ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled scratch back to
         apply log entries but kept the lease, so ``session`` is resumed. After any other error, a new session is
-        begun. Raise TransactionConflict if the results have changed, or if the wait for the lease times out.
+        begun, and after RowLocked the row is awaited first. Raise TransactionConflict if the results have changed, or
+        if the wait for the lease times out.
         """
         self._node.note("rebases")
         while True:
@@ -393,7 +394,7 @@ class Transaction(ABC):
                     self._wait_for_row(session, cause)
                     self._waits_for_row = False
                     deadline = self.deadline.for_turn()
-                if type(cause) is Moved:
+                if isinstance(cause, Moved):
                     session.resume()
                 elif cause is not None:
                     session.rollback()
@@ -403,9 +404,12 @@ class Transaction(ABC):
                 began = monotonic()
                 self._check_script(session)
                 self.deadline.postpone(monotonic() - began)
+            except RowLocked as error:
+                cause = error
+                continue
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
-                if monotonic() < deadline or isinstance(error, RowLocked):
+                if monotonic() < deadline:
                     continue
                 session.rollback()
                 raise _not_in_time(error) from error
@@ -514,9 +518,11 @@ class Transaction(ABC):
                 return self._timed(statement, movable=movable)
             except (StatementError, SlowRead):
                 raise
+            except RowLocked as blocked:
+                if nowait:
+                    raise LeaseTimeout(f"database is locked (NOWAIT): a row is locked by {blocked.by}") from None
+                self._rebase(blocked)
             except (Moved, LeaseLost, HostLost) as error:
-                if nowait and isinstance(error, RowLocked):
-                    raise LeaseTimeout(f"database is locked (NOWAIT): a row is locked by {error.by}") from None
                 self._rebase(error)
             except BaseException as error:
                 # After an interruption (KeyboardInterrupt, a timeout's signal), the statement may or may not have
@@ -625,8 +631,10 @@ class Transaction(ABC):
             assert self.session is not None
             try:
                 self._send_commit(self.session, [step.statement for step in self._net if step.sent])
+            except RowLocked as blocked:
+                self._rebase(blocked)
             except (Moved, LeaseLost, HostLost) as error:
-                if monotonic() >= self.deadline.for_statement() and not isinstance(error, RowLocked):
+                if monotonic() >= self.deadline.for_statement():
                     raise _not_in_time(error) from error
                 self._rebase(error)
             else:

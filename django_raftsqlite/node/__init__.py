@@ -22,9 +22,27 @@ An INSERT in autocommit mode takes this path (``dbapi/``, ``sqlite/`` and ``raft
     the caller's thread
         exactly_once             returns rows, rowcount and lastrowid, or raises the error
 
-In ``atomic()``, the first write waits for a turn under the write lease (cluster/lease). All statements then run on
-scratch, a connection that never commits (apply/session). COMMIT sends the writes as one request, which may share a
-log entry with the COMMITs that follow (cluster/groupcommit).
+An ``atomic()`` block at read committed takes this path::
+
+    BEGIN and reads
+        dbapi/executor           chooses the mode (dbapi/waiting/modes), and reads this node's file
+    the first write
+        dbapi/transaction        asks for a session, until the statement's deadline (dbapi/waiting/deadline)
+        process, backends        pass this call and all later ones to the host, through attach/ if that is needed
+        calls, cluster/lease     queue a turn, and claim the write lease from the leader (cluster/sequencer)
+    each statement
+        apply/session            runs the statement on scratch, a connection that never commits (apply/speculation)
+        sqlite/trial/locking     checks the published row locks, and returns the statement's footprint
+        dbapi/read_committed     records the result and the footprint in the script (dbapi/script)
+    if other writers wait
+        cluster/turn_timer       decides when the transaction should step aside, and watcher tells an idle one
+        dbapi/cooperative        ends the turn with a COMMIT that only reserves ids and publishes the row locks
+        dbapi/transaction        asks for another session at the next statement, and runs the script again
+    if a row is locked
+        dbapi/row_claim          waits for the row, after the transaction has stepped aside
+    COMMIT
+        exactly_once             sends the writes as one request, which continues like the INSERT above. It may share
+                                 a log entry with the COMMITs that follow (cluster/groupcommit)
 
 To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
 ``attach/client`` send it to a verb in the table of ``attach/server``. To add a part with periodic work or with

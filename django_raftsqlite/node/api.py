@@ -288,10 +288,11 @@ class Moved(Exception):
     """
 
 
-class RowLocked(Moved):
+class RowLocked(Exception):
     """A statement or COMMIT must wait for the row lock ``wanted``, which the transaction described by ``by`` has.
 
-    ``granted`` holds the locks that the statement got before. After a read, the session can continue as it is.
+    ``granted`` holds the locks that the statement got before. After a read, the session can continue as it is. A
+    write may be partly done on scratch, so the caller steps aside, waits for the row, and begins another session.
     """
 
     def __init__(self, wanted: Sequence[Any], granted: Sequence[Sequence[Any]], by: str) -> None:
@@ -299,8 +300,11 @@ class RowLocked(Moved):
         self.wanted, self.granted, self.by = RowLock(*wanted), [RowLock(*each) for each in granted], by
 
 
-class SlowRead(Moved):
-    """The node has interrupted a movable SELECT because other writers wait. It should run on a reader instead."""
+class SlowRead(Exception):
+    """The node has interrupted a movable SELECT because other writers wait. It should run on a reader instead.
+
+    Scratch was rolled back, so the session's next statement raises Moved.
+    """
 
 
 class NeedsTrial(Exception):
@@ -332,14 +336,14 @@ class _Session(Protocol):
     def execute(self, statement: Statement, *, movable: bool = False) -> Result:
         """Run a read, a write or a SAVEPOINT command on scratch. A ``movable`` SELECT may raise SlowRead.
 
-        Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or HostLost
-        (the hosting process ended, and another session may be begun at once).
+        Raises StatementError (the statement failed, and the transaction continues), RowLocked, Moved, LeaseLost, or
+        HostLost (the hosting process ended, and another session may be begun at once).
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         """Run a transaction's earlier statements again on scratch, and return the result or error of each.
 
-        Raises Moved, LeaseLost or HostLost.
+        Raises RowLocked, Moved, LeaseLost or HostLost.
         """
 
     def resume(self) -> None:
@@ -390,8 +394,8 @@ class WriteSession(_Session, Protocol):
         database is still in the state ``base``, and the locks in ``fences`` are still held. A lost lock raises
         LockLost.
 
-        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error and Moved
-        leave the session open, and every other result ends the session.
+        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error,
+        RowLocked and Moved leave the session open, and every other result ends the session.
 
         LeaseLost (``base`` is outdated), Unavailable and LeaseTimeout mean that nothing was committed. After
         CommitOutcomeUnknown, the writes may have been committed. HostLost is never raised, because a host that ends
@@ -578,8 +582,8 @@ class BackendSession(_Session, Protocol):
         """Send the session's encoded COMMIT to the cluster, and return the outcome as :meth:`Backend.execute` does.
 
         ``request.lease`` must be this session's ``claim``. A violated deferred foreign key raises StatementError
-        (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent. That error and Moved leave the session open, and every
-        other result ends the session.
+        (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent. That error, RowLocked and Moved leave the session
+        open, and every other result ends the session.
         """
 
 

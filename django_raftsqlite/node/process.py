@@ -16,7 +16,7 @@ from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
-from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig, Urgency
+from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig, RowLocked, Urgency
 from .attach.lease_page import PageReader
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
@@ -373,7 +373,7 @@ class Session:
             self._request_sender.settle(
                 encode, solo=solo, deadline=monotonic() + timeout, session=session, fenced=bool(fences)
             )
-        except (StatementError, Moved):
+        except (StatementError, RowLocked, Moved):
             raise
         except BaseException:
             session.rollback()  # ends the session, even if the COMMIT never reached it

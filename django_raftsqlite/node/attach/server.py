@@ -17,7 +17,7 @@ from ...common.shortages import is_reserved, log_shortage, outlives_shortages, s
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
-from ..api import Allowance, Author, Moved
+from ..api import Allowance, Author, Moved, RowLocked
 from ..cluster.lease import Turn
 from ..requests import Request
 from ..status_types import NodeStatus
@@ -274,25 +274,24 @@ class _Connection:
     def _seal(self) -> Any:
         """End the transaction's statements and free the scratch connection, but keep the write lease for the commit.
 
-        Return None on success, or an encoded error that leaves the transaction open: StatementError, or Moved if the
-        client must run the statements again on a newer state.
+        Return None on success, or an encoded error that leaves the transaction open: StatementError, RowLocked or
+        Moved.
         """
         try:
             self._need_session().seal()
-        except (StatementError, Moved) as error:
+        except (StatementError, RowLocked, Moved) as error:
             return wire.encode_error(error)
         return None
 
     def _commit(self, *request: Any, timeout: float) -> Any:
         """Commit the client's transaction. Return (None, encoded outcome) or (encoded error, None).
 
-        The error leaves the transaction open. It is a StatementError, or Moved if the client must run the statements
-        again on a newer state.
+        The error leaves the transaction open. It is a StatementError, RowLocked or Moved.
         """
         session = self._need_session()
         try:
             outcome = session.commit(_checked(request), timeout=timeout)
-        except (StatementError, Moved) as error:
+        except (StatementError, RowLocked, Moved) as error:
             return wire.encode_error(error), None
         except BaseException:
             self._rollback()
