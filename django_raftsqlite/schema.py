@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -13,10 +13,13 @@ from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
 
 from .migrating.advice import advice_for
+from .migrating.declarations import without_stale
+from .migrating.dropping import drop_references, dropping_columns
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 from .migrating.sequences import with_sequences
-from .migrating.undeclared import Undeclared, replacing_kept, without_parts
+from .migrating.stored import Clause, without_parts
+from .migrating.undeclared import Undeclared, replacing_kept, with_clauses
 from .postgresql.inverted.editor import InvertedIndexEditor
 
 __all__ = ["DatabaseSchemaEditor"]
@@ -44,9 +47,12 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
 
     written: WrittenTables | None = None
     keeps_undeclared = False
-    """Whether a rebuild keeps the indexes and triggers that the model does not declare."""
+    """Whether a rebuild keeps the columns, constraints, indexes and triggers that the model does not declare."""
     being_removed: frozenset[str] = frozenset()
     """The name of the constraint that the running rebuild is meant to drop."""
+    _kept: Sequence[Clause] = ()
+    """What the running rebuild adds to the model's definition of the table."""
+    _deleted_tables: tuple[str, ...] = ()
 
     def __enter__(self):
         behind = getattr(self.connection, "behind", None)
@@ -66,7 +72,7 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
             self.written.close()
             raise
         self.connection.connection.keep_turn()
-        self._wrappers = [partial(replacing_kept, self), partial(with_sequences, self)]
+        self._wrappers = [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
         self.connection.execute_wrappers += self._wrappers
         return self
 
@@ -83,6 +89,8 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
             try:
                 if exc_type is None:
                     self.run_deferred_sql()
+                    for table in self._deleted_tables:
+                        drop_references(self, table)
                     self._check()
                     self.update_inverted_indexes()
             except BaseException as error:
@@ -113,19 +121,32 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
     # ---- changes in place
 
     def add_field(self, model, field):
-        if not InPlace(self).add_field(model, field):
-            super().add_field(model, field)
+        with self._room_for(model, field):
+            if not InPlace(self).add_field(model, field):
+                super().add_field(model, field)
 
     def remove_field(self, model, field):
         with self.one_transaction():
             if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
-                Undeclared(self, model, [field]).drop_users_of([field.column])
+                Undeclared(self, model, [field]).drop_users_of(field)
             if not InPlace(self).remove_field(model, field):
                 super().remove_field(model, field)
 
     def _alter_field(self, model, old_field, new_field, *args, **kwargs):
-        if not InPlace(self).alter_field(model, old_field, new_field):
-            super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
+        with self._room_for(model, new_field, old_field):
+            if not InPlace(self).alter_field(model, old_field, new_field):
+                super()._alter_field(model, old_field, new_field, *args, **kwargs)  # type: ignore[misc]
+
+    def _room_for(self, model: Any, field: Any, *former: Any) -> AbstractContextManager[None]:
+        """Return the context in which a field takes its column, though an undeclared column may have that name."""
+        if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
+            return Undeclared(self, model, former).room_for(field)
+        return nullcontext()
+
+    def delete_model(self, model, handle_autom2m=True):
+        super().delete_model(model, handle_autom2m)
+        if handle_autom2m and self.keeps_undeclared and not self.collect_sql:  # otherwise, it is being rebuilt
+            self._deleted_tables += (strip_quotes(model._meta.db_table),)
 
     def add_constraint(self, model, constraint):
         if not InPlace(self).add_constraint(model, constraint):
@@ -142,23 +163,32 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
     def _remake_table(
         self, model: Any, create_field: Any = None, delete_field: Any = None, alter_fields: Any = None
     ) -> None:
+        altered = alter_fields or []
+        former = [old for old, _ in altered]
+        coming = [new for _, new in altered] + ([create_field] if create_field else [])
         # Otherwise, what others write between the copy and the DROP TABLE would be lost.
         with self.one_transaction(), ExitStack() as stack:
+            stack.enter_context(without_stale(model, [delete_field] if delete_field else former, coming))
             if not self.collect_sql:
-                altered = alter_fields or []
-                undeclared = Undeclared(self, model, [old for old, _ in altered])
+                undeclared = Undeclared(self, model, former)
                 leaving = [old.column for old, new in altered if old.column != new.column]
                 leaving += [delete_field.column] if delete_field else []
                 stack.enter_context(without_parts(self, undeclared.views(leaving)))
-                stack.enter_context(undeclared.across_rebuild(altered))
-            self._change_counters(_COPY_COUNTER, model._meta.db_table)
-            super()._remake_table(model, create_field, delete_field, alter_fields)  # type: ignore[misc]
+                self._kept = stack.enter_context(undeclared.across_rebuild(altered, delete_field))
+                stack.callback(setattr, self, "_kept", ())
+            self.copy_counter(model._meta.db_table)
+            super()._remake_table(model, create_field, delete_field, alter_fields)
+
+    def execute(self, sql: Any, params: Any = ()) -> None:
+        if self._kept and str(sql).startswith(('CREATE TABLE "new__', 'INSERT INTO "new__')):
+            sql = with_clauses(str(sql), self._kept)
+        super().execute(sql, params)
 
     def _alter_many_to_many(self, model, old_field, new_field, strict):
         through, new_name = old_field.remote_field.through, new_field.remote_field.through._meta.db_table
         old_name = through._meta.db_table
         with self.one_transaction(), ExitStack() as stack:
-            if old_name != new_name and Undeclared(self, through).parts():
+            if old_name != new_name and Undeclared(self, through).exist():
                 # Django would silently drop those with the old table. It rebuilds a table that has its new name.
                 self.alter_db_table(through, old_name, new_name)
                 through._meta.db_table = new_name
@@ -175,6 +205,10 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
     def alter_db_table(self, model, old_db_table, new_db_table):
         super().alter_db_table(model, old_db_table, new_db_table)
         self._change_counters(_MERGE_COUNTERS, new_db_table)
+
+    def copy_counter(self, table: str) -> None:
+        """Give a table's counter of ids to the copy that a rebuild is about to create."""
+        self._change_counters(_COPY_COUNTER, table)
 
     def _change_counters(self, sql: str, table: str) -> None:
         if not self.collect_sql and self.look_up("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):

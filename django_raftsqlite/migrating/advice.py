@@ -19,9 +19,14 @@ If a field, index or expression there is PostgreSQL's, set OPTIONS["compatibilit
 `manage.py check` names what django.contrib.postgres cannot do here."""
 
 
+def is_refusal(error: BaseException) -> bool:
+    """Return whether one of Django's errors says that SQLite did not understand a statement."""
+    return getattr(error.__cause__, "sqlite_errorcode", None) == apsw.SQLITE_ERROR
+
+
 def advice_for(error: BaseException) -> str | None:
     """Return what to do if SQLite did not understand a statement of a migration, and None for other errors."""
-    if getattr(error.__cause__, "sqlite_errorcode", None) != apsw.SQLITE_ERROR:
+    if not is_refusal(error):
         return None
     for frame, _ in traceback.walk_tb(error.__traceback__):
         # Django tells a schema editor neither the migration nor the operation.

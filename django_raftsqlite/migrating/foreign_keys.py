@@ -79,7 +79,7 @@ class WrittenTables:
             self.names.add(table)
             self.recorded_migration |= (verb, table) == ("INSERT", "django_migrations")
         elif verb == "CREATE":
-            self._created_trigger |= "TRIGGER" in words[:2]
+            self._created_trigger |= "TRIGGER" in words[:2] and not head[1].name.startswith(INVERTED)
         elif verb == "DROP" and words[:1] == ["INDEX"]:
             self._dropped_index = True
         elif verb == "DROP" and words[:1] == ["TABLE"]:

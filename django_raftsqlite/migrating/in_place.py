@@ -19,11 +19,15 @@ from django.db.models import CheckConstraint, Value
 
 from ..sqlite.service_tables import INVERTED
 from ..sqlite.text import tokens
+from .declarations import without_stale
 from .undeclared import KEPT, Undeclared
 
 FILLED_ROWS = 1000
 """The most rows into which a constant default is written. A larger table keeps the default in its definition."""
 
+_INDEXES_OF = (
+    "SELECT list.name FROM pragma_index_list(?) AS list, pragma_index_info(list.name) AS key WHERE key.name = ?"
+)
 _DATE_FUNCTIONS = {"date", "datetime", "julianday", "strftime", "time", "timediff", "unixepoch"}
 _CLOCKS = {"current_date", "current_time", "current_timestamp"}
 
@@ -220,10 +224,11 @@ class InPlace:
 
     def _expressions(self, model: Any) -> list[str]:
         editor, meta = self._editor, model._meta
-        return [
-            *(str(each.create_sql(model, editor)) for each in (*meta.constraints, *meta.indexes)),
-            *(str(field.generated_sql(editor.connection)) for field in meta.local_fields if field.generated),
-        ]
+        with without_stale(model):
+            return [
+                *(str(each.create_sql(model, editor)) for each in (*meta.constraints, *meta.indexes)),
+                *(str(field.generated_sql(editor.connection)) for field in meta.local_fields if field.generated),
+            ]
 
     def _may_change_check(self, model: Any, constraint: Any, *, exists: bool) -> bool:
         if type(constraint) is not CheckConstraint or not self._may_skip_rebuild(model):
@@ -250,14 +255,20 @@ class InPlace:
             fields.pop(without.name, None)
         if instead is not None:
             fields[instead.name] = instead
-        columns = editor.look_up('SELECT name, "notnull" FROM pragma_table_xinfo(?)', meta.db_table)
-        if set(columns) != {(field.column, not field.null and not field.generated) for field in fields.values()}:
+        columns = set(editor.look_up('SELECT name, "notnull" FROM pragma_table_xinfo(?)', meta.db_table))
+        wanted = {(field.column, not field.null and not field.generated) for field in fields.values()}
+        others = {name for name, _ in columns - wanted}
+        # A rebuild would keep other columns too. It marks them, which is worth its time only for a small table.
+        if not wanted <= columns or (others and not (editor.keeps_undeclared and self._is_large(model))):
             return False
         declared = {name for field in fields.values() for name in self._indexes(model, field)}
-        declared |= {index.name for index in meta.indexes}
-        for names in meta.unique_together:
-            declared.add(_index_name(editor._create_unique_sql(model, [meta.get_field(name) for name in names])))
+        with without_stale(model):
+            declared |= {index.name for index in meta.indexes}
+            for names in meta.unique_together:
+                declared.add(_index_name(editor._create_unique_sql(model, [meta.get_field(name) for name in names])))
         present = {name for (name,) in self._objects(model, "index", "name")}
+        for column in others:
+            present -= {name for (name,) in editor.look_up(_INDEXES_OF, meta.db_table, column)} - declared
         return declared <= present <= declared | {constraint.name for constraint in meta.constraints}
 
     def _objects(self, model: Any, kind: str, column: str) -> list[Any]:

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-import apsw
 from django.db import OperationalError
 
 from ..sqlite.text import folded, without_comments
+from .advice import is_refusal
 
 _NAME = r'(?:public\.)?"?([\w$]+)"?'
 _NAME_LENGTH = 63
@@ -35,9 +35,8 @@ def with_sequences(editor: Any, execute: Callable[..., Any], sql: str, params: A
     try:
         return execute(sql, params, *others)
     except OperationalError as error:
-        understood = getattr(error.__cause__, "sqlite_errorcode", None) != apsw.SQLITE_ERROR
         many, _ = others
-        if understood or many or not re.search("(?i)_seq|restart|setval", sql):
+        if not is_refusal(error) or many or not re.search("(?i)_seq|restart|setval", sql):
             raise
         if isinstance(params, Mapping):
             sql %= {name: editor.quote_value(value) for name, value in params.items()}

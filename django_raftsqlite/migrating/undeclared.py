@@ -5,52 +5,42 @@ Django's rebuild of a table drops them all. PostgreSQL never rebuilds a table, s
 
 from __future__ import annotations
 
-import logging
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from contextvars import ContextVar
-from itertools import islice, pairwise
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from itertools import islice
+from typing import Any
 
-from django.db import transaction
+from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.service_tables import PREFIX
-from ..sqlite.text import folded, located_tokens, names, quoted, tokens
+from ..sqlite.text import folded, located_tokens, names, outer_tokens, quoted, tokens, without_comments
+from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
+from .reporting import inform, warn, warn_of_drop
+from .stored import (
+    Clause,
+    Part,
+    Table,
+    after_renaming,
+    clauses_of,
+    joined,
+    needing,
+    read_table,
+    views_of,
+    without_parts,
+    written_columns,
+)
 
 KEPT = "/* kept by a migration */"
 """Marks an index or trigger that Django would have dropped. In a table's SQL, it marks all those of the table."""
+KEPT_COLUMN = "/* kept column */"
+"""Marks a column that Django would have dropped."""
 
-announcer: ContextVar[Callable[[int, str], None]] = ContextVar(
-    "announcer", default=logging.getLogger("django_raftsqlite.migrations").log
-)
-"""The function that gets a log level and a sentence for each part that is kept or dropped."""
-
-_PARTS = f"""
-SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
-WHERE (type = 'trigger' OR type = 'index' AND tbl_name = ? COLLATE NOCASE) AND sql NOT NULL
-AND name NOT GLOB '{PREFIX}*' ORDER BY rowid
-"""
-_VIEWS_AND_TRIGGERS = f"""
-SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
-WHERE type IN ('view', 'trigger') AND name NOT GLOB '{PREFIX}*' ORDER BY type DESC, rowid
-"""
 _IS_KEPT = f"""
 SELECT 1 FROM sqlite_schema AS part JOIN sqlite_schema AS owner ON owner.name = part.tbl_name COLLATE NOCASE
 WHERE part.type = ? AND part.name = ? COLLATE NOCASE AND instr(part.sql || owner.sql, '{KEPT}')
 """
-_BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" ON "[^"]*" \((.*)\)')
-"""The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
-
-
-class Part(NamedTuple):
-    """An index, a trigger or a view. ``table`` is in lower case."""
-
-    kind: str
-    name: str
-    table: str
-    sql: str
+_REBUILT = "because the table was rebuilt, and its model does not declare it"
 
 
 class Undeclared:
@@ -60,128 +50,150 @@ class Undeclared:
         meta = model._meta
         self._editor, self._table = editor, folded(strip_quotes(meta.db_table))
         fields = [*meta.local_concrete_fields, *former]
-        self._columns = {folded(strip_quotes(field.column)) for field in fields}
+        self._columns = {_column(field) for field in fields}
         self._declared = {each.name for each in (*meta.indexes, *meta.constraints)} | editor.being_removed
         self._keys = {(False, editor.quote_name(field.column)) for field in fields if field.db_index}
         columns = {name: editor.quote_name(field.column) for field in fields for name in (field.name, field.attname)}
         self._keys |= {(True, ", ".join(columns.get(name, "") for name in each)) for each in meta.unique_together}
 
     @contextmanager
-    def across_rebuild(self, altered: Sequence[tuple[Any, Any]]) -> Iterator[None]:
-        """Create the indexes and triggers again after the block, if the editor keeps them. Name all the rest."""
-        editor, parts, lost = self._editor, [], self._undeclared_columns()
-        dropped = [("column", name) for name in lost]
-        dropped += (("constraint", name) for name in self.constraints() if name not in self._declared)
-        if editor.keeps_undeclared:
-            self.drop_users_of(lost)
-            parts = self._after_renaming({old.column: new.column for old, new in altered if old.column != new.column})
-            dropped += ((part.kind, part.name) for part in parts if any(_ends(part, *pair) for pair in altered))
-            parts = [part for part in parts if (part.kind, part.name) not in dropped]
-        else:
-            dropped += ((part.kind, part.name) for part in self.parts() if part.table == self._table)
-        with without_parts(editor, [part for part in parts if part.table != self._table]):
-            yield  # SQLite renames no table while a trigger names a missing one
-        present = {(part.kind, part.name) for part in parts_of(editor, self._table)}
-        for part in parts:
-            if (part.kind, part.name) not in present:
+    def across_rebuild(self, altered: Sequence[tuple[Any, Any]], removed: Any) -> Iterator[list[Clause]]:
+        """Yield the clauses that the new table must have too, and create the indexes and triggers after the block.
+
+        If the editor keeps nothing, all is named instead. ``removed`` is a field that the rebuild drops, or None.
+        """
+        editor, table = self._editor, self._read()
+        nothing = table._replace(clauses=[], parts=[])
+        users = needing(editor, table, _column(removed)) if removed else nothing
+        gone: list[Clause | Part] = [*filter(self._keeps, users.clauses), *users.parts]
+        kept = self._kept(table, altered, gone) if editor.keeps_undeclared else nothing
+        staying = {_label(each) for each in (*kept.clauses, *kept.parts)}
+        lost = [each for each in self._labels(table) if each not in {*staying, *map(_label, gone)}]
+        filled = [name for kind, name in lost if kind == "column" and _has_values(editor, self._table, name)]
+        for name in filled:
+            warn(
+                f"Dropping the column {name} of {self._table} with its values, because the table must be rebuilt, "
+                "and its model does not declare it. To keep such a column, leave its field in the migrations."
+            )
+        with without_parts(editor, [part for part in kept.parts if part.table != self._table]):
+            yield _as_kept(kept.clauses)  # SQLite renames no table while a trigger names a missing one
+        present = {_label(part) for part in read_table(editor, self._table).parts} if kept.parts else set()
+        for part in kept.parts:
+            if _label(part) not in present:
                 editor.execute(_marked(part.sql), None)
-        self.name_as_kept(parts)
-        for kind, name in dropped:
-            self._warn(kind, name, "because the table was rebuilt, and its model does not declare it")
+        self._name_as_kept([each for each in self._labels(table) if each in staying])
+        for each in gone:
+            warn_of_drop(*_label(each), self._table, needs(removed.column))
+        for kind, name in lost:
+            if kind != "column" or name not in filled:
+                warn_of_drop(kind, name, self._table, _REBUILT)
+
+    def _kept(self, table: Table, altered: Sequence[tuple[Any, Any]], gone: Sequence[Clause | Part]) -> Table:
+        """Return what outlives a rebuild, with the new names of the altered columns."""
+        changed = {_column(old): strip_quotes(new.column) for old, new in altered if old.column != new.column}
+        renamed = after_renaming(self._editor, table, changed)
+        pairs = zip(table.clauses, renamed.clauses, strict=True)
+        clauses = [new for old, new in pairs if self._keeps(old) and old not in gone]
+        parts = [part for part in renamed.parts if part not in gone]
+        return table._replace(
+            clauses=[each for each in clauses if not any(_ends(each, *pair) for pair in altered)],
+            parts=[each for each in parts if not any(_ends(each, *pair) for pair in altered)],
+        )
+
+    def _keeps(self, clause: Clause) -> bool:
+        """Return whether a clause is none of the model's business."""
+        if clause.column is not None:
+            return clause.column not in self._columns
+        if clause.kind == "FOREIGN":  # the model says what its own columns refer to
+            return not self._columns.issuperset(_listed(clause))
+        return clause.kind != "PRIMARY" and clause.name not in self._declared
+
+    def _labels(self, table: Table) -> list[tuple[str, str]]:
+        """Return the kind and name of each undeclared column, named constraint, index and trigger."""
+        columns = [("column", name) for name in table.columns if name not in self._columns]
+        constraints = [("constraint", each.name) for each in table.clauses if each.name]
+        parts = [_label(part) for part in table.parts if part.table == self._table]
+        return columns + [each for each in constraints if each[1] not in self._declared] + parts
 
     def views(self, leaving: Collection[str]) -> list[Part]:
         """Return the views and their triggers, if a rebuild must remove them for a moment.
 
         If one of them may need a column that is ``leaving``, all stay, and SQLite refuses the rebuild by its name.
         """
-        parts = [*map(Part._make, self._editor.look_up(_VIEWS_AND_TRIGGERS))] if self._editor.keeps_undeclared else []
-        views: set[str] = set()
-        while more := {
-            folded(part.name)
-            for part in parts
-            if part.kind == "view" and folded(part.name) not in views and {self._table, *views} & set(names(part.sql))
-        }:
-            views |= more
-        parts = [part for part in parts if not views.isdisjoint(names(part.sql))]
-        if not parts or any(re.search(r"(?i)(SELECT|DISTINCT|[.,])\s*\*", part.sql) for part in parts):
+        parts = views_of(self._editor, self._table) if self._editor.keeps_undeclared else []
+        if any(re.search(r"(?i)(SELECT|DISTINCT|[.,])\s*\*", part.sql) for part in parts):
             return []  # the order of the columns may change
-        gone = {*(folded(strip_quotes(column)) for column in leaving), *self._undeclared_columns()}
+        gone = {folded(strip_quotes(column)) for column in leaving}
         return parts if all(gone.isdisjoint(names(part.sql)) for part in parts) else []
 
-    def _undeclared_columns(self) -> list[str]:
-        columns = self._editor.look_up("SELECT lower(name) FROM pragma_table_xinfo(?)", self._table)
-        return [name for (name,) in columns if name not in self._columns]
+    def drop_users_of(self, field: Any) -> None:
+        """Drop and name the undeclared generated columns, indexes and triggers that need a field's column."""
+        drop_computed_from(self._editor, self._table, _column(field), spared=self._columns)
+        if (table := self._read()).parts:
+            drop_parts(self._editor, needing(self._editor, table, _column(field)).parts, field.column)
 
-    def drop_users_of(self, columns: Collection[str]) -> None:
-        """Drop and name the table's indexes and triggers that need one of these columns."""
-        for column in columns:
-            for part in self._after_renaming({column: f"{PREFIX}dropped"}):
-                if part.table == self._table and f"{PREFIX}dropped" in names(part.sql):
-                    self._editor.execute(f"DROP {part.kind} {quoted(part.name)}", None)
-                    self._warn(part.kind, part.name, f"because it needs the removed column {column}")
+    def room_for(self, field: Any) -> AbstractContextManager[None]:
+        """Return the context in which a field replaces an undeclared column of its name."""
+        query = "SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ? COLLATE NOCASE"
+        if _column(field) in self._columns or not self._editor.look_up(query, self._table, _column(field)):
+            return nullcontext()
+        return _replacing_column(self._editor, self._table, _column(field))
 
-    def name_as_kept(self, parts: Sequence[Part] | None = None) -> None:
-        """Name the table's indexes and triggers, since a later migration may add the same under another name."""
-        for part in self.parts() if parts is None else parts:
-            if part.table == self._table:
-                announcer.get()(logging.INFO, f"Kept the {part.kind} {part.name} of {self._table}.")
+    def name_as_kept(self) -> None:
+        """Name what is undeclared, since a later migration may add the same under another name."""
+        self._name_as_kept(self._labels(self._read()))
+
+    def _name_as_kept(self, labels: Sequence[tuple[str, str]]) -> None:
+        for kind, name in labels:
+            inform(f"Kept the {kind} {name} of {self._table}.")
 
     def constraints(self) -> list[str]:
         """Return the names of all constraints in the table's definition."""
-        query = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE"
-        pairs = (pair for (sql,) in self._editor.look_up(query, self._table) for pair in pairwise(tokens(sql)))
-        return [name.name for word, name in pairs if word.text.upper() == "CONSTRAINT"]
+        return [clause.name for clause in self._read().clauses if clause.name]
 
-    def _warn(self, kind: str, name: str, reason: str) -> None:
-        text = f"Dropped the {kind} {name} of {self._table}, {reason}. If you need it, add it in a later migration."
-        announcer.get()(logging.WARNING, text)
+    def exist(self) -> bool:
+        """Return whether the table has anything that its model does not declare."""
+        table = self._read()
+        return bool(table.parts or self._labels(table))
 
-    def parts(self) -> list[Part]:
-        """Return the undeclared indexes, and the triggers that name the table."""
-        return [part for part in parts_of(self._editor, self._table) if not self._is_declared(part)]
+    def _read(self) -> Table:
+        """Return the table's whole definition, with the undeclared indexes and the triggers that name the table."""
+        table = read_table(self._editor, self._table)
+        return table._replace(
+            parts=[each for each in table.parts if not each.is_ours and not self._is_declared(each)]
+        )
 
     def _is_declared(self, part: Part) -> bool:
         if part.kind == "index" and part.name in self._declared:
             return True
-        found = _BY_DJANGO.fullmatch(part.sql)
+        found = BY_DJANGO.fullmatch(part.sql)
         return found is not None and (bool(found[1]), found[2]) in self._keys
 
-    def _after_renaming(self, renamed: Mapping[str, str]) -> list[Part]:
-        """Return the parts with other names for columns. Only SQLite can tell which words mean those columns."""
-        parts, alias = self.parts(), self._editor.connection.alias
-        renamed = {strip_quotes(old): strip_quotes(new) for old, new in renamed.items()}
-        if not any(folded(old) in names(part.sql) for part in parts for old in renamed):
-            return parts
-        with transaction.atomic(alias):
-            for old, new in renamed.items():
-                self._editor.look_up(f"ALTER TABLE {quoted(self._table)} RENAME {quoted(old)} TO {quoted(new)}")
-            changed = {(part.kind, part.name): part for part in parts_of(self._editor, self._table)}
-            transaction.set_rollback(True, alias)
-        return [changed[part.kind, part.name] for part in parts]
+
+def _column(field: Any) -> str:
+    return folded(strip_quotes(field.column))
 
 
-def parts_of(editor: Any, table: str) -> list[Part]:
-    """Return a table's indexes, and all triggers that name the table. The package's own are left out."""
-    parts = map(Part._make, editor.look_up(_PARTS, table))
-    return [part for part in parts if part.kind == "index" or folded(table) in names(part.sql)]
+def _label(each: Clause | Part) -> tuple[str, str]:
+    if isinstance(each, Part):
+        return each.kind, each.name
+    return ("column", str(each.column)) if each.kind == "COLUMN" else ("constraint", each.name or each.sql)
 
 
-@contextmanager
-def without_parts(editor: Any, parts: Sequence[Part]) -> Iterator[None]:
-    """Remove triggers or views until the block ends. The block is one transaction, so nobody else misses them."""
-    with editor.one_transaction():
-        for part in reversed(parts):
-            editor.execute(f"DROP {part.kind.upper()} {quoted(part.name)}", None)
-        yield
-        for part in parts:
-            editor.execute(part.sql, None)
+def _listed(clause: Clause) -> list[str]:
+    """Return the names in the first parentheses of a table's constraint."""
+    opening, closing, *_ = (start for start, token in outer_tokens(clause.sql) if token.text in {"(", ")"})
+    return [folded(token.name) for token in tokens(clause.sql[opening:closing]) if token.kind != "other"]
 
 
-def _ends(part: Part, old: Any, new: Any) -> bool:
+def _ends(each: Clause | Part, old: Any, new: Any) -> bool:
     """Return whether a field gives up an index of this kind. On PostgreSQL, Django then drops it under any name."""
-    given_up = old.unique > new.unique if part.sql.startswith("CREATE UNIQUE") else old.db_index > new.db_index
-    ending = [folded(token.name) for token in tokens(part.sql)][-4:]
-    return bool(given_up) and ending == [part.table, "(", folded(new.column), ")"]
+    if isinstance(each, Clause):
+        is_key = each.column is None and each.kind == "UNIQUE"
+        return is_key and old.unique > new.unique and _listed(each) == [_column(new)]
+    given_up = old.unique > new.unique if each.sql.startswith("CREATE UNIQUE") else old.db_index > new.db_index
+    ending = [folded(token.name) for token in tokens(each.sql)][-4:]
+    return bool(given_up) and ending == [each.table, "(", _column(new), ")"]
 
 
 def _marked(sql: str) -> str:
@@ -189,13 +201,63 @@ def _marked(sql: str) -> str:
     return sql if KEPT in sql else f"{sql[:place]}{KEPT} {sql[place:]}"
 
 
+def _as_kept(clauses: Sequence[Clause]) -> list[Clause]:
+    """Mark the columns. The model has another primary key, so a former one is only unique, and gets no more ids."""
+    keys = {clause.column for clause in clauses if clause.kind == "PRIMARY"}
+    kept = []
+    for clause in clauses:
+        if clause.kind == "PRIMARY":
+            kept.append(clause._replace(sql="UNIQUE"))
+        elif clause.kind == "COLUMN":
+            name, rest = next(tokens(clause.sql)).text, without_comments(clause.sql)
+            kept.append(clause._replace(sql=f"{name} {KEPT_COLUMN} {rest.removeprefix(name).strip()}"))
+        elif clause.kind != "NOT" or clause.column not in keys:
+            kept.append(clause)
+    return kept
+
+
+def with_clauses(sql: str, clauses: Sequence[Clause]) -> str:
+    """Return a rebuild's `CREATE TABLE` with more clauses, or its `INSERT` with their columns."""
+    opening, closing, *_ = (start for start, token in outer_tokens(sql) if token.text in {"(", ")"})
+    head, listed, tail = sql[: opening + 1], sql[opening + 1 : closing], sql[closing:]
+    if sql.startswith("CREATE"):
+        return f"{head}{joined([*clauses_of(sql), *clauses])}{tail}"
+    more = "".join(f"{quoted(column)}, " for column in written_columns(clauses)).replace("%", "%%")
+    return f"{head}{more}{listed}) SELECT {more}{tail.removeprefix(') SELECT ')}"
+
+
+def _has_values(editor: Any, table: str, column: str) -> bool:
+    """Return whether a column holds anything but NULL."""
+    return bool(editor.look_up(f"SELECT 1 FROM {quoted(table)} WHERE {quoted(column)} NOT NULL LIMIT 1"))
+
+
+@contextmanager
+def _replacing_column(editor: Any, table: str, column: str) -> Iterator[None]:
+    """Drop a column that the block adds again, or raise ProgrammingError if it has values."""
+    with editor.one_transaction():
+        if _has_values(editor, table, column):
+            raise ProgrammingError(
+                f'column "{column}" of relation "{table}" already exists, and has values. To keep them, put the '
+                "operation into state_operations of SeparateDatabaseAndState. Otherwise, first drop it with RunSQL."
+            )
+        editor.execute(f"ALTER TABLE {quoted(table)} DROP COLUMN {quoted(column)}", None)
+        yield
+    inform(f"Replaced the column {column} of {table}, which had no values.")
+
+
 def replacing_kept(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) -> Any:
-    """Wrap a migration's statement, so that a CREATE replaces a kept index or trigger of the same name."""
-    head = " ".join(token.text for token in islice(tokens(str(sql)), 9))
+    """Wrap a migration's statement, so that it replaces a kept index, trigger or empty column of the same name."""
+    words = list(islice(tokens(str(sql)), 9))
+    head = " ".join(token.text for token in words)
     if found := re.match(r"(?i)CREATE (?:UNIQUE )?(INDEX|TRIGGER) (?:IF NOT EXISTS )?(?:main \. )?(.+)", head):
         kind, name = found[1].lower(), next(tokens(found[2])).name
         if editor.look_up(_IS_KEPT, kind, name):
             with editor.one_transaction():
                 editor.execute(f"DROP {kind} {quoted(name)}", None)
+                return execute(sql, *others)
+    elif editor.keeps_undeclared and (found := re.match(r"(?i)ALTER TABLE \S+ ADD (?:COLUMN )?(.+)", head)):
+        table, column = words[2].name, folded(next(tokens(found[1])).name)
+        if any(each.column == column and KEPT_COLUMN in each.sql for each in read_table(editor, table).clauses):
+            with _replacing_column(editor, table, column):
                 return execute(sql, *others)
     return execute(sql, *others)

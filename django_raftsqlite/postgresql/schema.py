@@ -14,6 +14,7 @@ class DatabaseSchemaEditor(ColumnEditor):
     """The schema editor that creates every constraint which a model declares."""
 
     keeps_undeclared = True
+    sql_delete_index = "DROP INDEX IF EXISTS %(name)s"  # it may have gone with its column
 
     def create_model(self, model):
         _refuse_deferrable(model, model._meta.constraints)

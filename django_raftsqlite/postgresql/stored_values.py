@@ -19,7 +19,7 @@ from django.db import DataError, IntegrityError
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 from ..gateway.connections import serializable
-from ..migrating.undeclared import parts_of, without_parts
+from ..migrating.stored import read_table, without_parts
 from ..sqlite.text import folded, names, quoted
 from .assignment import assigned, bound
 from .containers import computed, element_type, is_array
@@ -188,7 +188,8 @@ class Values:
         """Replace the values that nobody has changed meanwhile. Only the triggers of virtual tables fire."""
         editor, table = self._editor, self.field.model._meta.db_table
         virtual = {name for (name,) in editor.look_up(_VIRTUAL_TABLES)}
-        triggers = [part for part in parts_of(editor, table) if (part.kind, part.table) == ("trigger", folded(table))]
+        parts = [part for part in read_table(editor, table).parts if not part.is_ours]
+        triggers = [part for part in parts if (part.kind, part.table) == ("trigger", folded(table))]
         update = f"UPDATE {self._table} SET {self._column} = %s WHERE _rowid_ = %s AND {self._column} = %s"
         try:
             with (

@@ -24,7 +24,7 @@ from django.db import connection, migrations, models, transaction
 from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import Count, Exists, F, OuterRef, Q, Value
 from django.db.models.expressions import RawSQL
-from django.db.models.functions import Coalesce
+from django.db.models.functions import Coalesce, Now
 from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
 
 from django_raftsqlite.backups.progress import SILENT, Progress
@@ -385,6 +385,32 @@ def test_migrations_stay_in_place_and_keep_the_entries(posts: Any) -> None:
     migrate(posts.model, added, migrations.RenameIndex("Post", "renamed", "by_tag"))
     (after,) = catalog.stored(run)
     assert (after.name, after.serving, after.pending(run)) == ("renamed", before.serving, 0)
+
+
+@pytest.mark.parametrize(
+    ("operation", "serves"),
+    [
+        (migrations.AddField("Post", "added", models.DateTimeField(db_default=Now())), True),
+        (migrations.AlterField("Post", "tags", ArrayField(models.TextField(), unique=True)), True),
+        (
+            migrations.RunSQL(
+                [f"ALTER TABLE indexed_post {each}" for each in ("ADD x", "ADD y CHECK (x)", "DROP x")]
+            ),
+            True,
+        ),
+        (migrations.AlterField("Post", "id", models.TextField(primary_key=True)), False),
+    ],
+)
+def test_a_gin_index_serves_after_a_rebuild_unless_its_values_changed(
+    posts: Any, operation: Any, serves: bool
+) -> None:
+    posts.filter(id=5).update(tags=["before"])
+    with CaptureQueriesContext(connection) as queries:
+        rows = migrate(posts.model, operation)
+    assert any("new__" in each["sql"] for each in queries)
+    rows.filter(id=6).update(tags=["after"])
+    assert [len(tagged(rows, tag)) for tag in ("before", "after", "t7", "t5")] == [1, 1, 1, 0]
+    assert uses_index(rows.filter(tags__contains=["t7"])) == serves
 
 
 def test_an_index_follows_its_table_and_column(posts: Any) -> None:

@@ -24,7 +24,7 @@ from ...gateway import gateway
 from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
 from ...migrating.advice import advice_for
-from ...migrating.undeclared import announcer
+from ...migrating.reporting import announcer
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
@@ -88,6 +88,7 @@ class Command(Overridden):
 
     def _announce(self, _level: int, text: str) -> None:
         self.stdout.write(f"\n    {text}", ending="")  # between "Applying ..." and "OK"
+        self.stdout.flush()
 
     def handle(self, *args: Any, **options: Any) -> Any:
         alias = options.get("database") or DEFAULT_DB_ALIAS

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Any
 
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
+from django.db.backends.utils import strip_quotes
 
 from ...common.protocols import INVERTED_INDEXES_SINCE
 from ...gateway import Gateway
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.tables import read_protocol
-from ...sqlite.text import folded, quoted, tokens
+from ...sqlite.text import quoted
 from . import catalog
 from .catalog import INDEXES, PENDING, Build, Index, LookUp
 
@@ -21,28 +21,46 @@ class InvertedIndexEditor(DatabaseSchemaEditor):
 
     look_up: LookUp
     _has_executed = False
+    _unchanged: list[catalog.Definition]
 
     def execute(self, sql: Any, params: Any = ()) -> None:
-        if not self.collect_sql:
-            sql, self._has_executed = str(sql), True
-            match [folded(token.name) for token in islice(tokens(sql), 6)]:
-                case ["alter", "table", table, "drop", "column", column]:
-                    self._release(table, column)
-                case ["alter", "table", table, "drop", column, *_]:
-                    self._release(table, column)
+        self._has_executed = not self.collect_sql
         super().execute(sql, params)
 
-    def _release(self, table: str, column: str) -> None:
-        """Drop a column's indexes, as PostgreSQL does. SQLite refuses to drop what a stub or a trigger names."""
-        for definition, name in list(catalog.declared(self.look_up)):
-            if folded(definition.table) == table and column in map(folded, definition.term.columns):
-                self.look_up(f"DROP INDEX IF EXISTS {quoted(name)}")
-        reconcile(self, creates=False)
+    def _remake_table(self, model: Any, *args: Any, **kwargs: Any) -> None:
+        """Rebuild a table, in the subclass's transaction. An index whose values stay the same keeps its entries."""
+        self._unchanged = []
+        super()._remake_table(model, *args, **kwargs)  # type: ignore[misc]
+        for definition in self._unchanged:
+            for statement in definition.triggers.values():
+                self.look_up(statement)
+
+    def delete_model(self, model: Any, handle_autom2m: bool = True) -> None:
+        if not handle_autom2m and not self.collect_sql:  # a rebuild has just filled its copy
+            indexes = catalog.stored(self.look_up, strip_quotes(model._meta.db_table))
+            intact = [index.definition for index in indexes if index.is_intact(self.look_up)]
+            self._unchanged = [definition for definition in intact if _is_copied(self.look_up, definition)]
+        super().delete_model(model, handle_autom2m)  # type: ignore[call-arg]
 
     def update_inverted_indexes(self) -> None:
         """Follow the changes that this editor has made."""
         if self._has_executed:
             reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
+
+
+def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
+    """Return whether the copy that a rebuild has filled holds exactly the primary keys and values of an index."""
+    columns, copy = (definition.pk, *definition.term.columns), f"new__{definition.table}"
+    described = dict(look_up("SELECT name, pk FROM pragma_table_xinfo(?)", copy))
+    if not described.get(definition.pk) or not described.keys() >= set(columns):
+        return False
+    same = [
+        f"new.{name} IS old.{name} COLLATE BINARY AND typeof(new.{name}) = typeof(old.{name})"
+        for name in map(quoted, columns)
+    ]
+    pk = quoted(definition.pk)
+    found = f"SELECT 1 FROM {quoted(copy)} AS new WHERE new.{pk} = old.{pk} AND {' AND '.join(same)}"
+    return not look_up(f"SELECT 1 FROM {quoted(definition.table)} AS old WHERE NOT EXISTS ({found}) LIMIT 1")
 
 
 def is_supported(connection: Any) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 from django.db import IntegrityError, OperationalError, connection, migrations, models
 from django.db.migrations.recorder import MigrationRecorder
@@ -11,6 +13,7 @@ from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
+from django_raftsqlite.migrating.reporting import announcer
 
 TABLES = ["place_row", "place_owner", "place_other"]
 
@@ -250,3 +253,30 @@ def test_without_the_lock_a_migration_that_another_process_has_applied_is_rolled
     finally:
         recorder.record_unapplied("place", "0002")
     assert sql("SELECT count(*) FROM place_other") == [(1,)]
+
+
+def test_a_column_with_values_is_named_before_a_rebuild_drops_it(state) -> None:
+    state = migrate(state, migrations.SeparateDatabaseAndState([], [migrations.RemoveField("row", "name")]))
+    heard = []
+    before = announcer.set(lambda level, text: heard.append((level, text, sql("SELECT max(name) FROM place_row"))))
+    try:
+        migrate(state, migrations.AddField("row", "new", models.IntegerField(default=5)))
+    finally:
+        announcer.reset(before)
+    ((level, text, values),) = heard
+    assert (level, values) == (logging.WARNING, [("a",)])
+    assert text.startswith("Dropping the column name of place_row with its values")
+
+
+@pytest.mark.parametrize("raw", [True, False])
+def test_a_dropped_column_takes_its_indexes_and_constraints_along(state, raw: bool) -> None:
+    removal = migrations.RemoveField("row", "owner")
+    migrate(
+        state,
+        migrations.AddIndex("row", models.Index(fields=["-owner", "name"], name="both")),
+        migrations.AddConstraint("row", models.UniqueConstraint(fields=["owner"], name="one")),
+        migrations.AddConstraint("row", check("small", Q(owner__lt=9))),
+        migrations.RunSQL("ALTER TABLE place_row DROP owner_id", state_operations=[removal]) if raw else removal,
+        migrations.AlterField("row", "name", models.TextField(null=True)),
+    )
+    assert sql("SELECT * FROM place_row") == [(1, "a"), (2, None)]

@@ -1,0 +1,40 @@
+"""Tells which indexes and constraints of a model still count.
+
+Django's state keeps one whose field a migration has removed or renamed. PostgreSQL has dropped it with the column, or
+renamed the column in it, and never reads the declaration again. A rebuild would fail on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django.db.models import Model
+
+
+@contextmanager
+def without_stale(model: Any, leaving: Collection[Any] = (), coming: Collection[Any] = ()) -> Iterator[None]:
+    """Within the block, hide the model's declarations that need a missing field, or one that is ``leaving``."""
+    meta = model._meta
+    known = ({"pk"} | _names([*meta.fields, *meta.many_to_many])) - _names(leaving) | _names(coming)
+    together = known | (_names(leaving) if coming else set())  # a rebuild renames the fields in unique_together
+    before = {name: getattr(meta, name) for name in ("indexes", "constraints", "unique_together")}
+    meta.indexes = [each for each in meta.indexes if known.issuperset(_fields_of(each))]
+    meta.constraints = [each for each in meta.constraints if known.issuperset(_fields_of(each))]
+    meta.unique_together = tuple(each for each in meta.unique_together if together.issuperset(each))
+    try:
+        yield
+    finally:
+        vars(meta).update(before)
+
+
+def _names(fields: Collection[Any]) -> set[str]:
+    return {name for field in fields for name in (field.name, field.attname)}
+
+
+def _fields_of(declaration: Any) -> Iterator[str]:
+    for name in (*getattr(declaration, "fields", ()), *getattr(declaration, "include", ())):
+        yield name.removeprefix("-")
+    for expression in (*getattr(declaration, "expressions", ()), getattr(declaration, "condition", None)):
+        yield from (path[0] for path in Model._get_expr_references(expression))  # type: ignore[attr-defined]

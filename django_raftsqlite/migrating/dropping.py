@@ -1,0 +1,123 @@
+"""Drops the indexes and constraints that need a dropped column or table, as PostgreSQL does."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from django.db import OperationalError, transaction
+
+from ..sqlite.text import Token, folded, quoted, without_comments
+from .advice import is_refusal
+from .reporting import warn_of_drop
+from .stored import (
+    Clause,
+    Part,
+    Table,
+    joined,
+    needing,
+    parent_of,
+    read_table,
+    views_of,
+    without_parts,
+    written_columns,
+)
+
+BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" ON "[^"]*" \((.*)\)')
+"""The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
+
+_NAME = r'"(?:[^"]|"")+"|`[^`]+`|\[[^\]]+\]|[\w$]+'
+_DROP = rf" *DROP +(?:COLUMN +)?(IF +EXISTS +)?({_NAME})(?: +(CASCADE)| +RESTRICT)? *"
+_ALTER = rf'(?i)ALTER +TABLE +(?:ONLY +)?(?:"?(?:main|public)"?\.)?({_NAME})({_DROP}(?:,{_DROP})*)'
+_WITH_FOREIGN_KEYS = """
+SELECT DISTINCT child.name FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
+WHERE child.type = 'table' AND instr(lower(child.sql), ?1) AND key."table" = ?1 COLLATE NOCASE
+AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?1 COLLATE NOCASE)
+"""
+
+
+def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params: Any, *others: Any) -> Any:
+    """Wrap a migration's statement, so that a DROP COLUMN which SQLite refuses takes along what is in its way."""
+    try:
+        return execute(sql, params, *others)
+    except OperationalError as error:
+        found = re.fullmatch(_ALTER, without_comments(sql).strip("; ")) if is_refusal(error) else None
+        if found is None or not (table := read_table(editor, _unquoted(found[1]))).clauses:
+            raise
+    with editor.one_transaction(), transaction.atomic(editor.connection.alias):
+        for if_exists, name, cascade in re.findall(_DROP, found[2], re.IGNORECASE):
+            column = folded(_unquoted(name))
+            if cascade:
+                drop_computed_from(editor, table.name, column)
+            table = read_table(editor, table.name)
+            if column in table.columns or not if_exists:
+                _release(editor, table, column)
+                execute(f"ALTER TABLE {quoted(table.name)} DROP COLUMN {quoted(column)}", None, *others)
+    return None
+
+
+def _unquoted(name: str) -> str:
+    return Token("quoted" if name[0] in '"`[' else "word", name).name
+
+
+def _release(editor: Any, table: Table, column: str) -> None:
+    """Drop the indexes and constraints that need a column."""
+    users = needing(editor, table, column)
+    parts = [part for part in users.parts if part.kind == "index" or part.is_ours or editor.keeps_undeclared]
+    drop_parts(editor, parts, column)
+    constraints = [clause for clause in users.clauses if not clause.is_computed]
+    keys = [clause for clause in table.clauses if clause.column == column and clause.kind in {"PRIMARY", "UNIQUE"}]
+    _drop_clauses(editor, table.name, constraints + keys)
+    for clause in constraints:
+        warn_of_drop("constraint", clause.name or clause.sql, table.name, needs(column))
+
+
+def needs(column: str) -> str:
+    """Return the reason for which something goes with a column."""
+    return f"because it needs the removed column {column}"
+
+
+def drop_parts(editor: Any, parts: Sequence[Part], column: str) -> None:
+    """Drop the indexes and triggers that need a column, and name those that a person has written."""
+    for part in parts:
+        editor.execute(f"DROP {part.kind.upper()} {quoted(part.name)}", None)
+        if not part.is_ours and not BY_DJANGO.fullmatch(part.sql):
+            warn_of_drop(part.kind, part.name, part.table, needs(column))
+
+
+def drop_computed_from(editor: Any, table: str, column: str, spared: Collection[str] = ()) -> None:
+    """Drop the generated columns that are computed from a column, as PostgreSQL's CASCADE does."""
+    stored = read_table(editor, table)
+    computed = [each for each in stored.clauses if each.is_computed and each.column not in spared]
+    for clause in needing(editor, stored._replace(parts=[]), column).clauses if computed else ():
+        if clause in computed:
+            editor.execute(f"ALTER TABLE {quoted(table)} DROP COLUMN {quoted(str(clause.column))}", None)
+            warn_of_drop("column", str(clause.column), table, needs(column))
+
+
+def drop_references(editor: Any, parent: str) -> None:
+    """Drop the foreign keys to a table, unless it exists. SQLite would refuse each write to their tables."""
+    for (child,) in editor.look_up(_WITH_FOREIGN_KEYS, folded(parent)):
+        clauses = [clause for clause in read_table(editor, child).clauses if parent_of(clause) == folded(parent)]
+        _drop_clauses(editor, child, clauses)
+        for clause in clauses:
+            name = clause.name or clause.column or clause.sql
+            warn_of_drop("foreign key", name, child, f"because it needs the removed table {parent}")
+
+
+def _drop_clauses(editor: Any, name: str, clauses: Sequence[Clause]) -> None:
+    """Drop constraints. Only a named check goes without a rebuild: https://sqlite.org/lang_altertable.html."""
+    if all(clause.kind == "CHECK" and clause.name for clause in clauses):
+        for clause in clauses:
+            editor.execute(f"ALTER TABLE {quoted(name)} DROP CONSTRAINT {quoted(str(clause.name))}", None)
+        return
+    table, copy = read_table(editor, name), f"new__{name}"
+    columns = ", ".join(map(quoted, written_columns(table.clauses)))
+    definition = joined([clause for clause in table.clauses if clause not in clauses])
+    with without_parts(editor, [*dict.fromkeys([*views_of(editor, name), *table.parts])]):
+        editor.copy_counter(name)
+        editor.execute(f"CREATE TABLE {quoted(copy)} ({definition}){table.options}", None)
+        editor.execute(f"INSERT INTO {quoted(copy)} ({columns}) SELECT {columns} FROM {quoted(name)}", None)
+        editor.execute(f"DROP TABLE {quoted(name)}", None)
+        editor.alter_db_table(None, copy, name)

@@ -1,0 +1,137 @@
+"""A column that no model declares outlives migrations, and a dropped column takes along what needs it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.db import IntegrityError, OperationalError, ProgrammingError, connection, models
+from django.db import migrations as ops
+from django.db.migrations.state import ProjectState
+from django.db.models import F, Q
+from django.db.models.functions import Now
+from django.test.utils import CaptureQueriesContext
+
+from django_raftsqlite.migrating.in_place import FILLED_ROWS
+
+from .databases import Databases, as_default
+from .test_columns import applied, text
+from .test_random_undeclared import columns_now, in_state
+from .test_raw_migrations import TRIGGER, WIDEN, sql, tables
+
+REBUILD = ops.AddField("Row", "added", models.DateTimeField(db_default=Now()))
+
+
+@pytest.fixture
+def state(databases: Databases) -> Iterator[ProjectState]:
+    with as_default(databases.here), tables() as state:
+        sql("INSERT INTO queries_row (code, log_id) VALUES ('a', 1), ('b', 1)")
+        yield state
+
+
+def test_a_large_table_with_a_kept_foreign_key_still_changes_in_place(state: ProjectState) -> None:
+    sql(f"INSERT INTO queries_row (code, log_id) SELECT 'z', 1 FROM json_each('{[0] * FILLED_ROWS}')")
+    with CaptureQueriesContext(connection) as queries:
+        applied(state, in_state(ops.RemoveField("Row", "log")), WIDEN)
+    assert not any("new__" in each["sql"] for each in queries)
+    assert sql("SELECT DISTINCT log_id FROM queries_row") == [(1,)]
+
+
+def test_a_kept_definition_stays_as_it_is_written(state: ProjectState) -> None:
+    definition = """[50%s, "off"] text /* a, b */ COLLATE nocase DEFAULT 'it''s %s' NOT NULL CHECK (code <> ',')"""
+    renaming = ops.AlterField("Row", "code", models.TextField(db_column="word"))
+    applied(state, ops.RunSQL([f"ALTER TABLE queries_row ADD {definition}"]), REBUILD, renaming, WIDEN)
+    sql("INSERT INTO queries_row (word, log_id) VALUES ('c', 1)")
+    assert sql("""SELECT count(*) FROM queries_row WHERE [50%s, "off"] = 'IT''S %S'""") == [(3,)]
+    with pytest.raises(IntegrityError):
+        sql("UPDATE queries_row SET word = ','")
+
+
+@pytest.mark.parametrize(
+    "again",
+    [
+        ops.AddField("Row", "note", models.IntegerField(default=7)),
+        ops.AddField("Row", "note", text(9, null=True, unique=True)),
+        ops.RenameField("Row", "code", "note"),
+        ops.RunSQL("ALTER TABLE queries_row ADD note integer"),
+    ],
+)
+def test_a_new_column_replaces_a_kept_one_only_if_that_has_no_values(state: ProjectState, again: Any) -> None:
+    state = applied(state, in_state(ops.RemoveField("Row", "note")), REBUILD)
+    sql("UPDATE queries_row SET note = 'mine' WHERE id = 2")
+    with pytest.raises(ProgrammingError, match='"note" of relation "queries_row" already exists'):
+        applied(state, again)
+    assert sql("UPDATE queries_row SET note = NULL WHERE note = 'mine' RETURNING id") == [(2,)]
+    applied(state, again)
+    assert "note" in columns_now()
+
+
+def test_a_primary_key_may_move_to_another_column_and_back(state: ProjectState) -> None:
+    state = applied(
+        state,
+        ops.RemoveField("Row", "id"),
+        ops.AlterField("Row", "code", text(9, primary_key=True)),
+        ops.AlterField("Row", "code", text(9)),
+        ops.AddField("Row", "id", models.AutoField(primary_key=True)),
+        in_state(ops.RemoveField("Row", "id")),
+        in_state(ops.AlterField("Row", "code", text(9, primary_key=True))),
+        REBUILD,
+    )
+    state.apps.get_model("queries", "Row").objects.create(code="c", log_id=1)
+    sql("DELETE FROM sqlite_sequence WHERE name = 'queries_row'")  # DROP TABLE would now leave it
+    assert sql("SELECT code, id > 0 FROM queries_row ORDER BY 1") == [("a", 1), ("b", 1), ("c", None)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        'ALTER TABLE "queries_row" DROP COLUMN "code" CASCADE;',
+        "alter table only public.queries_row drop Code restrict",
+        "ALTER TABLE queries_row -- why\n DROP COLUMN IF EXISTS code, DROP COLUMN IF EXISTS never, DROP log_id",
+    ],
+)
+def test_postgresqls_ways_to_drop_a_unique_column_work(databases: Databases, statement: str) -> None:
+    def run() -> Any:
+        with tables() as state:
+            sql("INSERT INTO queries_row (code, log_id) VALUES ('a', 1), ('b', 1)")
+            sql("DELETE FROM queries_row WHERE id = 2")
+            sql("CREATE VIEW notes AS SELECT id, note FROM queries_row")
+            try:
+                applied(state, ops.AlterField("Row", "code", text(9, unique=True)))
+                applied(state, ops.RunPython(lambda *_: sql(statement)))
+                others = [name for name in columns_now() if name != "id"]
+                sql(f"INSERT INTO queries_row ({', '.join(others)}) VALUES ({', '.join('1' * len(others))})")
+                return others, sql("SELECT * FROM notes ORDER BY id")
+            finally:
+                sql("DROP VIEW notes")
+
+    assert databases.same(run).value[1] == [[1, None], [3, "1"]]
+
+
+def test_a_column_that_a_view_needs_stays_with_its_constraint_and_trigger(state: ProjectState) -> None:
+    applied(state, ops.AlterField("Row", "code", text(9, unique=True)), ops.RunSQL([TRIGGER]))
+    sql("CREATE VIEW codes AS SELECT code FROM queries_row")
+    before = sql("SELECT sql FROM sqlite_schema")
+    with connection.schema_editor(atomic=False) as editor, pytest.raises(OperationalError, match="view codes"):
+        editor.execute("ALTER TABLE queries_row DROP COLUMN code")
+    assert sql("SELECT sql FROM sqlite_schema") == before
+    sql("DROP VIEW codes")
+
+
+def test_declarations_follow_a_renamed_field_and_go_with_a_removed_one(state: ProjectState) -> None:
+    state = applied(
+        state,
+        ops.AddConstraint("Row", models.UniqueConstraint(fields=["code"], name="one_code")),
+        ops.AddConstraint("Row", models.CheckConstraint(condition=~Q(note=F("code")), name="differ")),
+        ops.AlterUniqueTogether("Row", {("log", "note")}),
+        ops.AlterField("Row", "code", models.TextField(db_column="word")),
+        ops.RenameField("Row", "code", "text"),
+        ops.RemoveField("Row", "log"),
+        REBUILD,
+    )
+    for change in ("word = 'same'", "note = word"):
+        with pytest.raises(IntegrityError):
+            sql(f"UPDATE queries_row SET {change}")
+    applied(state, ops.RemoveField("Row", "text"), ops.RemoveConstraint("Row", "one_code"), WIDEN)
+    assert columns_now() == ["added", "id", "note"]
