@@ -18,6 +18,7 @@ from .migrating.dropping import drop_references, dropping_columns
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 from .migrating.sequences import with_sequences
+from .migrating.skipping import Skipper
 from .migrating.stored import Clause, without_parts
 from .migrating.undeclared import Undeclared, replacing_kept, with_clauses
 from .postgresql.inverted.editor import InvertedIndexEditor
@@ -48,6 +49,8 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
     written: WrittenTables | None = None
     keeps_undeclared = False
     """Whether a rebuild keeps the columns, constraints, indexes and triggers that the model does not declare."""
+    skips_foreign_sql = False
+    """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
     """The name of the constraint that the running rebuild is meant to drop."""
     _kept: Sequence[Clause] = ()
@@ -72,7 +75,8 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
             self.written.close()
             raise
         self.connection.connection.keep_turn()
-        self._wrappers = [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
+        self._wrappers: list[Any] = [Skipper(self)] if self.skips_foreign_sql else []
+        self._wrappers += [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
         self.connection.execute_wrappers += self._wrappers
         return self
 

@@ -28,6 +28,7 @@ OPTIONS = (
     "compatibility",
     "collation",
     "round_decimals",
+    "skip_postgresql_sql",
     "isolation_level",
     "transaction_mode",
     "slow_statement",

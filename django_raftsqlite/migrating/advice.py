@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import inspect
 import traceback
+from types import FrameType
 
 import apsw
+from django.db import NotSupportedError, ProgrammingError
 from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
 
+OPTION = "skip_postgresql_sql"
+
+_OLD = f"""\
+If this is an old migration from PostgreSQL, and a new database does not need that SQL, add "{{migration}}" to the \
+list OPTIONS["{OPTION}"]. `manage.py raft assess --try-migrations` prints the whole list.
+"""
 _RAW = """\
 If that SQL is meant for PostgreSQL, run it only there. Edit {file}:
   put the SQL under `if schema_editor.connection.vendor == "postgresql":`, in a function for RunPython.
 If the migration belongs to an installed package, edit a copy of the package's migrations, and name the copy in \
 MIGRATION_MODULES.
 `migrate --fake` is not enough, because `manage.py test` runs every migration again."""
+_NEW = """\
+In a new migration, write SQL that SQLite understands. If the SQL is meant for PostgreSQL, run it only there: in \
+{file}, put it under `if schema_editor.connection.vendor == "postgresql":`, in a function for RunPython."""
 _DECLARED = """\
 If a field, index or expression there is PostgreSQL's, set OPTIONS["compatibility"] = "postgresql" for this database.
 `manage.py check` names what django.contrib.postgres cannot do here."""
@@ -24,17 +35,37 @@ def is_refusal(error: BaseException) -> bool:
     return getattr(error.__cause__, "sqlite_errorcode", None) == apsw.SQLITE_ERROR
 
 
+def is_foreign(error: BaseException) -> bool:
+    """Return whether an error is about a statement's text or the types of its parameters, and not about the data."""
+    if isinstance(error, ProgrammingError):
+        return str(error).startswith(("You can only execute one", "Error binding", "Incorrect number of bindings"))
+    return is_refusal(error) or (
+        isinstance(error, NotSupportedError) and str(error).startswith("There is no function")
+    )
+
+
+def migration_in(frame: FrameType) -> Migration | None:
+    """Return the migration that runs an operation in a frame. Django tells a schema editor neither of them."""
+    migration = frame.f_locals.get("self")
+    # Not isinstance(), which would evaluate a lazy object.
+    return migration if issubclass(type(migration), Migration) and "operation" in frame.f_locals else None
+
+
+def file_of(migration: Migration) -> str:
+    """Return the path of a migration's source."""
+    return getattr(inspect.getmodule(migration), "__file__", None) or "the migration"
+
+
 def advice_for(error: BaseException) -> str | None:
     """Return what to do if SQLite did not understand a statement of a migration, and None for other errors."""
-    if not is_refusal(error):
-        return None
-    for frame, _ in traceback.walk_tb(error.__traceback__):
-        # Django tells a schema editor neither the migration nor the operation.
-        migration, operation = frame.f_locals.get("self"), frame.f_locals.get("operation")
-        if isinstance(migration, Migration) and operation is not None:
+    for frame, _ in traceback.walk_tb(error.__traceback__) if is_foreign(error) else ():
+        if migration := migration_in(frame):
+            operation, editor = frame.f_locals["operation"], frame.f_locals.get("schema_editor")
             raw = isinstance(operation, RunPython | RunSQL | SeparateDatabaseAndState)
             if raw or "syntax error" in str(error) or "unrecognized token" in str(error):
-                file = getattr(inspect.getmodule(migration), "__file__", "the migration")
-                advice = _RAW.format(file=file) if raw else _DECLARED
+                raw = raw or not type(operation).__module__.startswith("django.")
+                can_skip = getattr(editor, "skips_foreign_sql", False)
+                advice = (_OLD + _NEW if can_skip else _RAW) if raw else _DECLARED
+                advice = advice.format(file=file_of(migration), migration=migration)
                 return f'SQLite cannot run the migration {migration} ("{operation.describe()}"): {error}\n{advice}'
     return None

@@ -14,6 +14,7 @@ class DatabaseSchemaEditor(ColumnEditor):
     """The schema editor that creates every constraint which a model declares."""
 
     keeps_undeclared = True
+    skips_foreign_sql = True
     sql_delete_index = "DROP INDEX IF EXISTS %(name)s"  # it may have gone with its column
 
     def create_model(self, model):

@@ -65,14 +65,15 @@ class Generator:
         return type(field)(**options | {option: "why" if option == "help_text" else not getattr(field, option)})
 
     def rule(self, fields: list[str]) -> Any:
+        # None has one column only, because Django drops such an index on PostgreSQL when a field loses db_index.
         a, b = self.rng.sample([*fields, "id"], 2)
         rule = self.rng.choice(
             [
                 models.Index(fields=[f"-{a}", b], name=self.name("index")),
-                models.Index(fields=[a], condition=Q(**{f"{b}__gt": 1}), name=self.name("index")),
+                models.Index(fields=[a, b], condition=Q(**{f"{b}__gt": 1}), name=self.name("index")),
                 models.Index(Abs(a) + 1, name=self.name("index")),
                 models.UniqueConstraint(fields=[a, b], name=self.name("rule")),
-                models.UniqueConstraint(fields=[a], condition=Q(**{f"{b}__gt": 4}), name=self.name("rule")),
+                models.UniqueConstraint(fields=[a, b], condition=Q(**{f"{b}__gt": 4}), name=self.name("rule")),
                 models.CheckConstraint(condition=Q(**{f"{a}__lt": F(b) + 6}), name=self.name("rule")),
             ]
         )

@@ -191,7 +191,7 @@ SETTINGS = """
     node peers join role readmit secret tls reads max_staleness timeout lease_timeout transaction_mode init_command
     functions election_timeout apply_timeout max_transaction_bytes wal_limit log_entries log_bytes snapshot_rate
     on_divergence archive mode host group slow_statement follows port_offset priority zone page_size isolation_level
-    compatibility collation round_decimals
+    compatibility collation round_decimals skip_postgresql_sql
 """
 """Keys of OPTIONS."""
 
