@@ -180,7 +180,7 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
                 stack.enter_context(without_parts(self, undeclared.views(leaving)))
                 self._kept = stack.enter_context(undeclared.across_rebuild(altered, delete_field))
                 stack.callback(setattr, self, "_kept", ())
-            self.copy_counter(model._meta.db_table)
+            self._copy_counter(model._meta.db_table)
             super()._remake_table(model, create_field, delete_field, alter_fields)
 
     def execute(self, sql: Any, params: Any = ()) -> None:
@@ -210,7 +210,7 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
         super().alter_db_table(model, old_db_table, new_db_table)
         self._change_counters(_MERGE_COUNTERS, new_db_table)
 
-    def copy_counter(self, table: str) -> None:
+    def _copy_counter(self, table: str) -> None:
         """Give a table's counter of ids to the copy that a rebuild is about to create."""
         self._change_counters(_COPY_COUNTER, table)
 

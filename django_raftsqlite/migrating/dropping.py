@@ -116,7 +116,7 @@ def _drop_clauses(editor: Any, name: str, clauses: Sequence[Clause]) -> None:
     columns = ", ".join(map(quoted, written_columns(table.clauses)))
     definition = joined([clause for clause in table.clauses if clause not in clauses])
     with without_parts(editor, [*dict.fromkeys([*views_of(editor, name), *table.parts])]):
-        editor.copy_counter(name)
+        editor._copy_counter(name)
         editor.execute(f"CREATE TABLE {quoted(copy)} ({definition}){table.options}", None)
         editor.execute(f"INSERT INTO {quoted(copy)} ({columns}) SELECT {columns} FROM {quoted(name)}", None)
         editor.execute(f"DROP TABLE {quoted(name)}", None)
