@@ -82,6 +82,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
+    _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
+
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
         # A fault is raised when the alias is used or checked: a command that does neither should run.
         with contextlib.suppress(ImproperlyConfigured):
@@ -140,7 +142,11 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         return super().get_autocommit()
 
     def get_connection_params(self) -> dict[str, Any]:
-        return {"configuration": configure(self.alias, self.settings_dict)}
+        # Sentry calls this for each query. A new connection reads the settings and the secrets' files again.
+        if self.connection is None or self._configured is None or self._configured[0] != self.settings_dict:
+            configuration = configure(self.alias, self.settings_dict)
+            self._configured = _copied(self.settings_dict), configuration
+        return {"configuration": self._configured[1]}
 
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
@@ -323,6 +329,13 @@ class CursorWrapper(dbapi.Cursor):
         convert: Callable[[str], str] = partial(_named, names=list(first)) if isinstance(first, Mapping) else _qmark
         super().executemany(convert(query), chain((first,), remaining))
         return self
+
+
+def _copied(value: Any) -> Any:
+    """Return a copy of nested dictionaries and lists. Other objects in the settings may not allow one."""
+    if isinstance(value, dict):
+        return {key: _copied(each) for key, each in value.items()}
+    return list(value) if isinstance(value, list) else value
 
 
 def _has_content(config: NodeConfig) -> bool:

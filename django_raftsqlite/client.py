@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
+import traceback
 from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import apsw
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError
 from django.db.backends.base.client import BaseDatabaseClient
+
+from .sqlite.determinism.connections import open_reader
 
 __all__ = ["DatabaseClient"]
 
@@ -19,7 +27,7 @@ class DatabaseClient(BaseDatabaseClient):
     """APSW's shell on this node's file, read-only. To write, use ``manage.py shell``.
 
     A write that bypassed the node would not be replicated. The shell is APSW's, so that it uses the same SQLite
-    library as the node.
+    library as the node. Its connection is a reader like any other, with the same functions and collations.
     """
 
     executable_name = "apsw"
@@ -31,6 +39,39 @@ class DatabaseClient(BaseDatabaseClient):
         path = Path(settings_dict["NAME"]).absolute()
         options, sql = _split(parameters)
         return [sys.executable, "-m", "apsw", *options, f"file:{quote(str(path))}?mode=ro", *sql], None
+
+    def runshell(self, parameters: Iterable[str]) -> None:
+        """Run the shell in this process, which has the project's functions. No node needs to run."""
+        try:
+            config = self.connection.get_connection_params()["configuration"].node
+        except ImproperlyConfigured as error:
+            sys.stderr.write(f"This shell has only SQLite's own functions, because the settings are wrong: {error}\n")
+            super().runshell(parameters)
+            return
+        try:
+            reader = open_reader(config.name, config.registrars)
+        except apsw.Error as error:
+            advice = "" if config.name.exists() else "; run `manage.py migrate` to create it"
+            raise CommandError(f"{config.name} cannot be opened: {error}{advice}") from error
+        with closing(reader):
+            _interact(reader, *_split(parameters))
+
+
+def _interact(connection: apsw.Connection, options: list[str], commands: list[str]) -> None:
+    """Run the commands in APSW's shell, or read them from stdin if there are none."""
+    from apsw.shell import Shell  # noqa: PLC0415 - only this command needs it
+
+    shell: Any = Shell(db=connection)
+    try:
+        shell.process_args(options)
+        for command in commands:
+            shell.process_complete_line(command)
+        if not commands:
+            shell.cmdloop()
+    except Exception as error:
+        if not getattr(error, "_handle_exception_saw_this", False):  # the shell has printed some errors
+            sys.stderr.writelines(traceback.format_exception_only(error))
+        raise subprocess.CalledProcessError(1, [DatabaseClient.executable_name, *commands]) from error
 
 
 def _split(parameters: Iterable[str]) -> tuple[list[str], list[str]]:

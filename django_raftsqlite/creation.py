@@ -41,7 +41,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
     beside the database, in ``<NAME>.test/``. Aliases with the same ``NAME`` share one, as they share their node.
     """
 
-    _keepdb = False
+    _keepdb = _autoclobber = False
     _name: str | None = None
 
     def __init__(self, connection: Any) -> None:
@@ -58,6 +58,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
     def create_test_db(self, *args: Any, **kwargs: Any) -> str:
         # (verbosity, autoclobber, serialize, keepdb); the defaults differ between the versions of Django.
         self._keepdb = bool(args[3] if len(args) > 3 else kwargs.get("keepdb", False))
+        self._autoclobber = bool(args[1] if len(args) > 1 else kwargs.get("autoclobber", False))
         self._name = None
         # Django's own tests make a test database while there is one.
         settings_dict = self.connection.settings_dict
@@ -83,18 +84,29 @@ class DatabaseCreation(SQLiteDatabaseCreation):
                 os.environ[_VARIABLE] = name
 
     def _new_name(self) -> Path:
-        settings_dict, name = self.connection.settings_dict, self._given_name()
+        name, file = self._given_name(), f"{self.connection.alias}.sqlite3"
         if name and ":memory:" not in str(name) and "mode=memory" not in str(name):
             path = Path(name).absolute()
-            # A runner may have put its suffix around the whole path ("test_/srv/db.sqlite3_gw1").
-            return path if path.parent.is_dir() else _temporary_folder() / path.name
-        if self._keepdb and settings_dict["NAME"]:
-            production = Path(settings_dict["NAME"]).absolute()
-            folder = production.with_name(f"{production.name}.test")
-            folder.mkdir(mode=0o700, exist_ok=True)
-        else:
-            folder = _temporary_folder()
-        return folder / f"{self.connection.alias}.sqlite3"
+            if path.parent.is_dir():
+                return path
+            file = path.name  # A runner has put its affixes around the whole path ("test_/srv/db.sqlite3_gw1").
+        return self._kept_name(file) or _temporary_folder() / file
+
+    def _kept_name(self, file: str) -> Path | None:
+        """Return the place of a test database that outlives this run, or None if the run should not use one."""
+        if not self.connection.settings_dict["NAME"]:
+            return None
+        production = Path(self.connection.settings_dict["NAME"]).absolute()
+        path = production.with_name(f"{production.name}.test") / file
+        if not self._keepdb:
+            # `pytest --reuse-db --create-db` looks like a plain run, and must replace what the next run would reuse.
+            return path if self._autoclobber and os.access(path, os.W_OK) else None
+        try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            self.log(f'The test database cannot be kept ({error}): name a place for it in TEST["NAME"].')
+            return None
+        return path
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
         name = self._get_test_db_name()

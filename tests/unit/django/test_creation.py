@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import apsw
 import pytest
@@ -141,6 +142,35 @@ def test_a_given_name_is_used(wrapper: Any, tmp_path: Path, monkeypatch: Any) ->
     assert Path(made).name == "db.sqlite3_gw1"
     assert Path(made).parent.is_dir()
     module._remove_folder(Path(made).parent, os.getpid())
+
+
+def test_a_worker_of_xdist_keeps_its_database_until_a_run_creates_it_anew(wrapper: Any, tmp_path: Path) -> None:
+    """As with pytest-django's --reuse-db and --create-db. The folder of the real database does not exist yet."""
+    production = tmp_path / "data" / "db.sqlite3"
+
+    def run(worker: str, *, keepdb: bool, autoclobber: bool = True) -> tuple[Path, bool]:
+        creation = wrapper(production, NAME=f"test_{production}_{worker}").creation
+        with mock.patch.object(module.SQLiteDatabaseCreation, "create_test_db"):
+            creation.create_test_db(verbosity=0, autoclobber=autoclobber, keepdb=keepdb)
+        path = Path(creation._create_test_db(0, autoclobber, keepdb))
+        found = path.exists()
+        path.touch()
+        return path, found
+
+    kept = tmp_path / "data" / "db.sqlite3.test" / "db.sqlite3_gw0"
+    assert run("gw0", keepdb=True) == (kept, False)
+    assert run("gw1", keepdb=True) == (kept.with_name("db.sqlite3_gw1"), False)
+    assert run("gw0", keepdb=False, autoclobber=False)[0] != kept
+    assert run("gw0", keepdb=True) == (kept, True)
+    assert run("gw0", keepdb=False) == (kept, False)
+
+
+def test_a_run_that_cannot_keep_its_database_says_so_and_goes_on(wrapper: Any, tmp_path: Path, capsys: Any) -> None:
+    (tmp_path / "file").touch()
+    creation = wrapper(tmp_path / "file" / "db.sqlite3").creation
+    creation._keepdb = True
+    assert Path(creation._get_test_db_name()).parent.is_dir()
+    assert 'TEST["NAME"]' in capsys.readouterr().err
 
 
 def test_an_old_database_of_that_name_is_removed_with_all_that_lies_beside_it(wrapper: Any, tmp_path: Path) -> None:

@@ -1,0 +1,85 @@
+"""What the usual tools need of the backend: ``dbshell``, and tracers."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import sys
+
+import pytest
+from django.core.management import CommandError
+from django.db.utils import ConnectionHandler
+
+from django_raftsqlite import base
+from django_raftsqlite.node.registry import close_node
+
+
+def register(connection):
+    connection.create_function("twice", 1, lambda value: 2 * value, deterministic=True)
+    connection.create_collation("backwards", lambda a, b: (a < b) - (a > b))
+
+
+@pytest.fixture
+def wrapper(tmp_path):
+    options = {"functions": f"{__name__}.register"}
+    settings = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "a b?.sqlite3", "OPTIONS": options}
+    made = ConnectionHandler({"default": {}, "other": settings})["other"]
+    yield made
+    made.close()
+    close_node(settings["NAME"])
+
+
+@pytest.fixture
+def shell(wrapper, capfd, monkeypatch):
+    """Run dbshell with some arguments and input, and return its output. No node runs."""
+    with wrapper.cursor() as cursor:
+        cursor.execute("CREATE TABLE t (a TEXT, b AS (twice(a)), c AS (pg1_lower(a)))")
+        cursor.execute("CREATE UNIQUE INDEX i ON t (pg1_lower(a) COLLATE backwards)")
+        cursor.execute("INSERT INTO t VALUES ('É')")
+    wrapper.close()
+    close_node(wrapper.settings_dict["NAME"])
+
+    def run(*arguments, typed=""):
+        monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+        wrapper.client.runshell(arguments)
+        return capfd.readouterr().out
+
+    return run
+
+
+def test_dbshell_has_the_functions_and_collations_of_the_backend_and_the_project(shell):
+    assert shell("-separator", ";", "SELECT * FROM t", "PRAGMA integrity_check") == "É;ÉÉ;é\nok\n"
+    assert shell(typed="SELECT b FROM t;\n") == "ÉÉ\n"
+
+
+@pytest.mark.parametrize("sql", ["DELETE FROM t", "VACUUM", "ATTACH '{}' AS again; DELETE FROM again.t"])
+def test_dbshell_cannot_write(shell, wrapper, capfd, sql):
+    with pytest.raises(subprocess.CalledProcessError):
+        shell(sql.format(wrapper.settings_dict["NAME"]))
+    assert "readonly" in capfd.readouterr().err
+    assert shell("SELECT count(*) FROM t") == "1\n"
+
+
+def test_dbshell_still_reads_when_the_settings_are_wrong(shell, wrapper):
+    wrapper.settings_dict["OPTIONS"]["functions"] = "no.such.module"
+    assert shell("SELECT a FROM t") == "É\n"
+
+
+def test_dbshell_creates_no_database(wrapper):
+    with pytest.raises(CommandError, match=r"a b\?\.sqlite3 cannot be opened.*migrate"):
+        wrapper.client.runshell([])
+    assert not wrapper.settings_dict["NAME"].exists()
+
+
+def test_an_open_connection_reads_its_settings_again_only_if_they_change(wrapper, monkeypatch):
+    """Sentry asks for the parameters at each query."""
+    calls, configure = [], base.configure
+    monkeypatch.setattr(base, "configure", lambda *given: calls.append(1) or configure(*given))
+    wrapper.ensure_connection()
+    wrapper.get_connection_params()
+    assert len(calls) == 1
+    wrapper.settings_dict["OPTIONS"]["timeout"] = 7
+    assert wrapper.get_connection_params()["configuration"].node.timeout == 7
+    wrapper.close()
+    wrapper.get_connection_params()
+    assert len(calls) == 3
