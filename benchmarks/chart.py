@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from html import escape
 
-from .deployments import POSTGRESQL
+from .deployments import DQLITE, POSTGRESQL
 from .site_results import Results, rate
 
 MIXES = ("browse", "shop", "rush")
@@ -24,7 +24,7 @@ def draw(results: Results) -> str:
         shapes.append(f'<text x="10" y="{y}" font-weight="bold">Requests per second: {escape(str(case))}</text>')
         for name, found in by_name.items():
             y += ROW
-            ours, length = not name.startswith(POSTGRESQL), round(found / most * (WIDTH - LABELS - NUMBERS))
+            ours, length = not name.startswith((POSTGRESQL, DQLITE)), round(found / most * (WIDTH - LABELS - NUMBERS))
             shapes += [
                 f'<text x="{LABELS - 8}" y="{y}" text-anchor="end">{"Raft: " * ours}{escape(name)}</text>',
                 f'<rect x="{LABELS}" y="{y - 12}" width="{length}" height="15" fill="{OURS if ours else OTHERS}"/>',

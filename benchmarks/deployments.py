@@ -1,4 +1,4 @@
-"""The shop under gunicorn on three hosts that all serve, on PostgreSQL or on this backend."""
+"""The shop under gunicorn on three hosts that all serve, on PostgreSQL, on dqlite or on this backend."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,12 +20,13 @@ from django_raftsqlite.configuration.following import shifted
 from tests.process.cluster import ROOT, wait_until
 from tests.support.ports import free_range
 
-from . import visitors
+from . import dqlite, visitors
 from .contenders import processor_seconds
 from .network import ENDS_WITH_PARENT, Network
 from .postgresql import PostgresqlGroup
 
 POSTGRESQL = "PostgreSQL"
+DQLITE = "dqlite"
 OPTIONS: dict[str, dict[str, str]] = {
     "postgresql-like": {"compatibility": "postgresql"},
     "local": {},
@@ -90,9 +92,11 @@ class Deployment:
 
     def start(self, followers: Sequence[str] = ()) -> None:
         """Start everything, fill the database and log the visitors in. ``followers`` are aliases of more clusters."""
-        databases = self._start_postgresql() if self._options is None else self._start_nodes(followers)
-        orders = 1_000_000 if self.name.endswith(LARGE) else 0
-        self._run(databases[0], "shell", "-c", f"from benchmarks.shop.models import fill; fill({orders})")
+        if self.name.startswith(DQLITE):
+            databases = self._start_dqlite()
+        else:
+            databases = self._start_postgresql() if self._options is None else self._start_nodes(followers)
+            self._fill(databases[0])
         for host in HOSTS:
             self._spawn(host, databases[host], *GUNICORN, f"--bind=unix:{self._servers[host]}")
         wait_until("the shop answers", self._answers, 60)
@@ -115,6 +119,31 @@ class Deployment:
     def close(self) -> None:
         """End all processes."""
         self._stack.close()
+
+    def _fill(self, databases: Databases) -> None:
+        orders = 1_000_000 if self.name.endswith(LARGE) else 0
+        self._run(databases, "shell", "-c", f"from benchmarks.shop.models import fill; fill({orders})")
+
+    def _start_dqlite(self) -> list[Databases]:
+        """Start three voters, of which the first leads, and load a SQLite file that was filled for them."""
+        leader, file = self._peers[0], f"{self.folder}/filled.sqlite3"
+        for host, peer in enumerate(self._peers):
+            words = [f"--db={peer}", f"--api={shifted(peer, 1)}", f"--dir={self.folder}"]
+            server = self._execute(host, {}, dqlite.SERVER, *words, *([f"--join={leader}"] if host else []))
+            self._processes.append(server.pid)
+            wait_until(f"dqlite has admitted {peer}", partial(self._dqlite_has, peer, 1), 60, every=0.5)
+        wait_until("dqlite has three voters", partial(self._dqlite_has, "|voter", len(HOSTS)), 60, every=0.5)
+        self._fill({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": file}})
+        self._run({}, leader, file, module=dqlite.__name__)
+        return [{"default": {"ENGINE": dqlite.__name__, "NAME": dqlite.DATABASE, "HOST": leader}} for _ in HOSTS]
+
+    def _dqlite_has(self, text: str, times: int) -> bool:
+        """Return whether dqlite's list of members has a text so many times."""
+        command = [*self._network.on(0), dqlite.SHELL, "--servers", self._peers[0], dqlite.DATABASE, ".cluster"]
+        return (
+            subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout.count(text)
+            == times
+        )
 
     def _start_postgresql(self) -> list[Databases]:
         servers = PostgresqlGroup(self.folder, network=self._network)
@@ -146,12 +175,15 @@ class Deployment:
     def _spawn(self, host: int, databases: Databases, *words: str) -> None:
         self._processes.append(self._start(host, databases, *words).pid)
 
-    def _run(self, databases: Databases, *words: str) -> None:
-        if self._start(0, databases, "django", *words).wait(600):
+    def _run(self, databases: Databases, *words: str, module: str = "django") -> None:
+        if self._start(0, databases, module, *words).wait(600):
             raise RuntimeError(f"{self.name}: {' '.join(words)} has failed:\n{Path(self._log.name).read_text()}")
 
     def _start(self, host: int, databases: Databases, *words: str) -> subprocess.Popen[bytes]:
-        command = [*self._network.on(host), *ENDS_WITH_PARENT, sys.executable, "-m", *words]
+        return self._execute(host, databases, sys.executable, "-m", *words)
+
+    def _execute(self, host: int, databases: Databases, *words: str) -> subprocess.Popen[bytes]:
+        command = [*self._network.on(host), *ENDS_WITH_PARENT, *words]
         environment = {**self._environment, "SHOP_DATABASES": json.dumps(databases)}
         process = subprocess.Popen(command, env=environment, cwd=self.folder, stdout=self._log, stderr=self._log)
         self._stack.callback(_end, process)

@@ -1,4 +1,4 @@
-"""A small shop on three hosts that all serve, measured by HTTP on this backend and on PostgreSQL.
+"""A small shop on three hosts that all serve, measured by HTTP on this backend, on PostgreSQL and on dqlite.
 
 ``python -m benchmarks.site [--rounds 5] [--seconds 3] [--round-trips 0.5,2] [--mixes rush,...] [CONTENDER ...]``
 
@@ -25,16 +25,16 @@ from django_raftsqlite.node.host import SETTLE_SECONDS
 from tests.process.cluster import ROOT
 from tests.process.namespaces import NotAllowed
 
-from . import site_results
+from . import dqlite, site_results
 from .chart import draw
-from .deployments import LARGE, OPTIONS, POSTGRESQL, Deployment
+from .deployments import DQLITE, LARGE, OPTIONS, POSTGRESQL, Deployment
 from .machine import describe
 from .network import Network
 from .results import Verdict
 from .site_results import Case, Results
 from .visitors import MIXES
 
-CONTENDERS = (POSTGRESQL, *OPTIONS)
+CONTENDERS = (POSTGRESQL, DQLITE, *OPTIONS)
 RACES = {
     ("browse", "shop", "rush", "alone"): (POSTGRESQL, "postgresql-like", "current", "local", "request", "leader"),
     ("waiting", "locked"): (POSTGRESQL, "postgresql-like", "local", "concurrent", "read-committed"),
@@ -60,7 +60,8 @@ def main() -> int:
             results: Results = {}
             for mixes, names in RACES.items():
                 cases = [Case(mix, trip) for mix in mixes if mix in options.mixes for trip in options.round_trips]
-                measured = race(console, folder, network, options, cases, options.contenders or names)
+                peer = (DQLITE,) if options.dqlite and "rush" in mixes else ()
+                measured = race(console, folder, network, options, cases, options.contenders or (*names, *peer))
                 if cases and POSTGRESQL in measured[cases[0]]:
                     console.print(site_results.summary(measured))
                 results |= measured
@@ -90,6 +91,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=5, help="of each mix (5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each contender in each round (3)")
     parser.add_argument("--idle", type=float, default=10.0, metavar="SECONDS", help="of an idle machine (10), or 0")
+    parser.add_argument("--dqlite", action="store_true", help="add dqlite to the usual contenders")
     parser.add_argument("--large", action="store_true", help="each also with ten times the rows")
     parser.add_argument("--chart", type=Path, metavar="FILE", help="draw the rates into this SVG file")
     parser.add_argument("--strict", action="store_true", help="exit with 1 if a target was missed")
@@ -99,6 +101,8 @@ def arguments() -> argparse.Namespace:
     for given, known in ((options.contenders, CONTENDERS), (options.mixes, MIXES)):
         for name in set(given).difference(known):
             parser.error(f"{name!r} is not one of: {', '.join(known)}")
+    if (options.dqlite or DQLITE in options.contenders) and (advice := dqlite.missing()):
+        parser.error(advice)
     options.dir = options.dir.resolve()
     options.dir.mkdir(parents=True, exist_ok=True)
     return options

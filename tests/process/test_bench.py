@@ -6,19 +6,23 @@ from xml.etree import ElementTree
 
 import pytest
 
+from benchmarks import dqlite
 from tests.process.cluster import ROOT
 
 
 @pytest.mark.timeout(300)
-def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path):
+@pytest.mark.parametrize(("contender", "label"), [("postgresql-like", "Raft: postgresql-like"), ("dqlite", "dqlite")])
+def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path, contender, label):
+    if contender == "dqlite" and (advice := dqlite.missing()):
+        pytest.skip(advice)
     chart = tmp_path / "chart.svg"
     options = ["--rounds=1", "--seconds=0.3", "--idle=0", f"--chart={chart}", f"--dir={tmp_path}"]
-    command = [sys.executable, "-m", "benchmarks.site", *options, "--mixes=browse,shop", "postgresql-like"]
+    command = [sys.executable, "-m", "benchmarks.site", *options, "--mixes=browse,shop", contender]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if "This benchmark needs root" in done.stderr:
         pytest.skip(done.stderr)
     assert done.returncode == 0, done.stderr
     assert "pages, 1 visitor, hosts 2 ms apart" in done.stdout
     assert done.stdout.count(" none ") == 4, "no request has failed"
-    assert "Raft: postgresql-like" in ElementTree.parse(chart).getroot().itertext()
+    assert label in ElementTree.parse(chart).getroot().itertext()
     assert list(tmp_path.iterdir()) == [chart]
