@@ -93,9 +93,10 @@ lint: $(WITH)lint $(WITH)test-quick  ## ruff, mypy and hadolint.
 	$(BIN)/mypy
 	$(BIN)/hadolint deploy/docker/Dockerfile
 
-docs: $(WITH)docs  ## The documentation, into docs/_build; any warning is an error.
+docs: $(WITH)docs $(WITH)metrics  ## The documentation, into docs/_build; any warning is an error.
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python docs/generate_api.py
+	$(BIN)/python docs/generate_metrics.py
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet --builder html docs docs/_build
 
 package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is installed and used in an empty environment.
@@ -104,8 +105,9 @@ package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is in
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m tests.package dist
 
-bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it.
-	$(BIN)/python -m benchmarks.site $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
+bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it; DQLITE=1 adds dqlite.
+	$(if $(DQLITE),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
+	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
 
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm

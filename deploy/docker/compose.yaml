@@ -1,5 +1,5 @@
 # Three containers that run "raft serve", for trying it out on one machine. For production, run one on each of three machines.
-# ./raft holds the certificates: node1.pem, node1.key, ..., authority.pem. See docs/deployment.md.
+# ./raft holds the certificates: node1.pem, node1.key, ..., authority.pem. See deploy/README.md.
 x-web: &web
   build: .
   restart: unless-stopped

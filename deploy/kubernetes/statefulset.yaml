@@ -1,4 +1,4 @@
-# Three pods, each with one container that runs "raft serve". Needs Kubernetes 1.29 or later. See docs/deployment.md.
+# Three pods, each with one container that runs "raft serve". Needs Kubernetes 1.29 or later. See deploy/README.md.
 #
 # The Secret "raft" holds authority.pem and a certificate for each pod: raft-0.raft.NAMESPACE.svc.cluster.local.pem and .key,
 # and so on. "manage.py raft cert" makes them.

@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 from .cluster import ROOT, TESTPROJECT, inspect_file, node_environment, wait_until
 from .starter import Starter
 
-PAGE = ROOT / "docs" / "runbook.md"
 SETTINGS = "tests.process.runbook_settings"
 TIMEOUT_SECONDS = 90.0
 VOTING = {"leader", "follower", "candidate"}
@@ -41,7 +40,8 @@ class Runbook:
         self.sections: dict[str, list[list[Line]]] = {}
         self._left: set[tuple[str, Line]] = set()
         for heading, text in re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", page, re.MULTILINE | re.DOTALL):
-            blocks = re.findall(r"^```\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+            fenced = re.findall(r"^```(\w*)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+            blocks = [block for language, block in fenced if not language]
             self.sections[heading] = [[_line(each) for each in block.splitlines()] for block in blocks]
             self._left |= {(heading, line) for block in self.sections[heading] for line in block}
 

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.pages import procedures
 from tests.support.ports import free_ports
 
 from .cluster import ROOT, SECRET, TESTPROJECT, wait_until
 from .runbook import (
-    PAGE,
     SETTINGS,
     TIMEOUT_SECONDS,
     Crew,
@@ -49,7 +49,7 @@ def crew(tmp_path: Path) -> Iterator[Crew]:
     package, application = next_version(tmp_path / "next"), next_code(tmp_path / "release")
     paths = [[], [package], [application, package]]
     starters = [Starter([*path, ROOT, TESTPROJECT], SETTINGS) for path in paths]
-    made = Crew(Runbook(PAGE.read_text()), tmp_path, *starters)
+    made = Crew(Runbook(procedures()), tmp_path, *starters)
     try:
         yield made
     finally:
@@ -259,6 +259,15 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     crew.do([end], members[0], expected=1)  # there is none of that id; that others end is test_ended_transactions'
 
     crew.do(book.take("Two histories"), members[0])  # test_histories'
+
+    crew.begin("Two copies differ")  # how they come to differ is test_divergence's matter
+    save, repair, rebuild = (book.take("Two copies differ", number) for number in range(3))
+    crew.do([*save, *rebuild, *repair], members[1])
+    assert rows_in(crew.folder / "srv" / "third.sqlite3")
+    assert rows_in(crew.folder / "srv" / "mine.sqlite3")
+    assert rows_in(members[1].folder / "differing" / "db.sqlite3"), "the copy that was called wrong is kept"
+    writes.wait_for_more()
+    writes.check(members[1])
 
     crew.begin("No quorum")
     majority = len(members) // 2 + 1  # two of three, or three of five

@@ -14,13 +14,15 @@ from pathlib import Path
 import django
 import pytest
 
+from tests.support.pages import procedures
+
 from .cluster import ROOT, wait_until
 from .hosts import DEADLINE, PATH, WORKSTATION, Failed, Hosts
 from .namespaces import NotAllowed
 from .visitors import PASSWORD, USER, Browser, Writer
 
 TUTORIAL = (ROOT / "docs" / "whole-stack.md").read_text()
-RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
+RUNBOOK = procedures()
 ANSWERS = {"Username": USER, "Email": "", "Password:": PASSWORD, "(again)": PASSWORD, "to continue": "db.sqlite3"}
 
 
@@ -251,6 +253,8 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
     wait_until("a worker has run the task", site.was_welcomed, DEADLINE, every=0.2)
     wait_until("there is a nightly backup", lambda: "took the nightly" in site.hosts.journals(), DEADLINE, every=0.5)
     assert site.type(list_backups).count("this database") == 1
+    with site.writer.turn:  # the restore would discard what is written after the backup
+        site.type(*blocks(TUTORIAL, "Undo a mistake"))
     site.check("the tutorial")
 
     for step in (

@@ -25,3 +25,21 @@ def commands(page: str) -> list[list[str]]:
 def setups(page: str) -> list[str]:
     """Return a page's blocks of settings that switch a project to this backend."""
     return [block for block in blocks(page, "python") if "SessionConsistencyMiddleware" in block]
+
+
+ROUTINE = {
+    "members.md": ("Add a machine", "Move to a new address", "All addresses change"),
+    "deployment.md": ("Deploy your own code with a migration",),
+    "security.md": ("Renew a certificate",),
+}
+"""The sections outside the runbook that have an operator's commands."""
+
+
+def procedures() -> str:
+    """Return the runbook, followed by the routine tasks of the other pages, without their subsections."""
+    routine = [
+        re.search(rf"^## {heading}\n.*?(?=^##)", (DOCS / page).read_text(), re.M | re.S)[0]
+        for page, headings in ROUTINE.items()
+        for heading in headings
+    ]
+    return "\n".join([(DOCS / "runbook.md").read_text(), *routine])

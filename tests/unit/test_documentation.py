@@ -37,11 +37,11 @@ def written() -> set[str]:
     return {name for path in TESTS.rglob("test_*.py") for name in definition.findall(path.read_text())}
 
 
-@pytest.mark.parametrize("page", ["consensus.md", "testing.md", "../tests/simulation/README.md"])
+@pytest.mark.parametrize("page", ["cluster/README.md", "README.md", "simulation/README.md"])
 def test_every_test_that_a_page_names_exists(page: str) -> None:
     functions = written()
     files = {str(path.relative_to(TESTS)) for path in TESTS.rglob("test_*.py")}
-    named = NAMED.findall((ROOT / "docs" / page).read_text())
+    named = NAMED.findall((TESTS / page).read_text())
     assert len(named) > 20
     missing = [
         name
@@ -55,7 +55,9 @@ def test_every_test_that_a_page_names_exists(page: str) -> None:
     assert not missing
 
 
-READMES = [ROOT / "benchmarks/README.md", TESTS / "django_suite/README.md", TESTS / "simulation/README.md"]
+READMES = [
+    path for folder in ("benchmarks", "deploy", "tests") for path in sorted((ROOT / folder).rglob("README.md"))
+]
 PAGES = [
     path.relative_to(ROOT).as_posix()
     for path in [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")), *READMES]
@@ -77,29 +79,27 @@ def files_named(text: str) -> set[str]:
     }
 
 
-def is_there(name: str, page: str) -> bool:
-    """Whether a page may call a file so: by its path from the top, or in the package; in consensus.md also in raft/.
+def is_there(name: str) -> bool:
+    """Whether a page may call a file so: by its path from the top, or in the package.
 
     Tests may go by their file's name alone.
     """
     folders = [ROOT, ROOT / "django_raftsqlite", ROOT / "docs", TESTS / "django_suite" / "overlay"]
-    if page == "docs/consensus.md":
-        folders.append(ROOT / "django_raftsqlite" / "raft")
     return any(any(folder.glob(name)) for folder in folders) or (name.startswith("test_") and any(TESTS.rglob(name)))
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_every_file_that_a_page_names_is_there(page: str) -> None:
     named = files_named((ROOT / page).read_text())
-    assert sorted(name for name in named if not is_there(name, page)) == []
+    assert sorted(name for name in named if not is_there(name)) == []
 
 
 def test_the_names_of_files_are_found() -> None:
     """The rule would say nothing about pages in which it finds none."""
     assert len(files_named("".join(path.read_text() for path in (ROOT / "docs" / "design").glob("*.md")))) > 20
-    assert len(files_named((ROOT / "docs" / "consensus.md").read_text())) > 20
+    assert len(files_named((TESTS / "README.md").read_text())) > 20
     assert files_named("`node/gone.py`, `tests/gone/`, `manage.py`, `raft/status`") == {"node/gone.py", "tests/gone/"}
-    assert not is_there("node/gone.py", "docs/design.md")
+    assert not is_there("node/gone.py")
 
 
 def is_meant(reference: str, sources: dict[str, str]) -> bool:
@@ -145,7 +145,7 @@ def test_the_map_of_a_folder_names_everything_in_it(folder: str) -> None:
 
 def test_every_guarantee_has_a_test() -> None:
     promised = re.findall(r"^- \*\*(G\d+)\.", (ROOT / "docs" / "guarantees.md").read_text(), re.MULTILINE)
-    tested = re.findall(r"^\| (G\d+) \|(.*)", (ROOT / "docs" / "testing.md").read_text(), re.MULTILINE)
+    tested = re.findall(r"^\| (G\d+) \|(.*)", (TESTS / "README.md").read_text(), re.MULTILINE)
     assert len(promised) >= 19
     assert [number for number, tests in tested if NAMED.search(tests)] == promised
 
@@ -218,18 +218,18 @@ def test_no_page_shows_a_directive_in_place_of_its_content() -> None:
     assert [page for page in [*PAGES, "docs/changelog.md"] if directive.search((ROOT / page).read_text())] == []
 
 
-def test_the_list_of_decisions_has_each_one_under_its_title() -> None:
-    folder = ROOT / "docs" / "adr"
-    links = re.findall(r"^(\d+)\. \[(.+)\]\((.+)\)$", (folder / "index.md").read_text(), re.MULTILINE)
-    titles = [(path.name, path.read_text().partition("\n")[0]) for path in sorted(folder.glob("0*.md"))]
-    assert [(file, f"# {number}. {title}") for number, title, file in links] == titles
+def test_the_decisions_keep_the_numbers_by_which_the_code_cites_them() -> None:
+    numbers = re.findall(r"^## (\d+)\. ", (ROOT / "docs/design/decisions.md").read_text(), re.MULTILINE)
+    assert numbers == [str(number) for number in range(1, len(numbers) + 1)]
+    sources = "".join(path.read_text() for path in (ROOT / "django_raftsqlite").rglob("*.py"))
+    assert {"11", "13"} <= set(re.findall(r"ADR (\d+)", sources)) <= set(numbers)
 
 
 COMMANDS = {"raft": raft.Command, "runcluster": runcluster.Command}
 WITH_COMMANDS = sorted(
     path.relative_to(ROOT).as_posix()
-    for path in (ROOT / "docs").glob("*.md")
-    if path.name not in {"commands.md"} and "manage.py r" in path.read_text()
+    for path in [*(ROOT / "docs").glob("*.md"), ROOT / "deploy" / "README.md"]
+    if path.name not in {"commands.md"} and re.search(r"(manage\.py|shop-manage) r", path.read_text())
 )
 
 
@@ -402,6 +402,11 @@ def test_the_api_reference_is_what_the_docstrings_say() -> None:
     assert not re.search(r":\w+:`|::$|^:\w+.*:", module.page(), re.MULTILINE), "markup that is not Markdown"
 
 
+def test_the_list_of_metrics_is_what_the_metrics_say() -> None:
+    module = generator("generate_metrics")
+    assert module.PAGE.read_text() == module.page(), "run `make docs`, and commit docs/metric-list.md"
+
+
 def test_a_docstring_becomes_markdown() -> None:
     docstring = (
         "Use ``a`` with :class:`~.b.C` or :func:`d`::\n\n    if a:\n        d()\n\n    e()\n\n``f``\n    Text."
@@ -435,4 +440,4 @@ def test_every_command_of_ours_that_a_page_shows_exists_with_its_options(page: s
 
 
 def test_the_runbook_has_a_command_for_each_of_its_steps() -> None:
-    assert len(list(said("docs/runbook.md"))) > 30
+    assert len([*said("docs/runbook.md"), *said("docs/members.md")]) > 30

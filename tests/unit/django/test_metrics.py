@@ -112,7 +112,7 @@ def test_a_conflict_and_a_rebase_are_counted(database: Any, elsewhere: Any) -> N
 
 
 def test_each_metric_is_documented_and_each_documented_one_exists() -> None:
-    assert set(DOCUMENTED.findall((ROOT / "docs" / "metrics.md").read_text())) == NAMES
+    assert set(DOCUMENTED.findall((ROOT / "docs" / "metric-list.md").read_text())) == NAMES
 
 
 def used(text: str) -> set[str]:

@@ -244,7 +244,7 @@ def test_only_retry_and_reads_work_on_djangos_own_backend() -> None:
         del connections.settings["plain"]
 
 
-@pytest.mark.parametrize("page", ["deployment.md", "security.md"])
+@pytest.mark.parametrize("page", ["../deploy/README.md", "security.md"])
 def test_the_certificates_of_a_page_are_made(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lines = [words[1:] for words in commands(page) if words[1:3] == ["raft", "cert"]]
     assert lines
