@@ -71,6 +71,10 @@ class Worker:
             self._process.communicate, timeout=30
         )  # a node that was killed checks its file at the next start
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     def call(self, function: str, *arguments: Any) -> Any:
         print(json.dumps([function, *arguments]), file=self._process.stdin, flush=True)
         ready, _, _ = select.select([self._process.stdout], [], [], ANSWER_SECONDS)

@@ -11,22 +11,28 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
+from functools import partial
+from itertools import cycle
 from typing import Any
 
 import django
 from django.db import Error, connection, models, transaction
 from django.template import engines
 from django.test.utils import CaptureQueriesContext
+from django.utils.timezone import now
 
 django.setup()
 
 from .shop.cases import CASES  # noqa: E402
 from .shop.chores import CHORES  # noqa: E402
-from .shop.models import Category, Event, Product  # noqa: E402
+from .shop.jobs import JOBS, save_events  # noqa: E402
+from .shop.models import Category, Customer, Event, Product  # noqa: E402
+
+CHORES = JOBS | CHORES  # the jobs come first, since the chores change the schema
 
 _pool = ThreadPoolExecutor(2)
 _stopping = threading.Event()
-_visitors: list[Future[tuple[float, list[str]]]] = []
+_visitors: list[Future[tuple[list[float], list[str]]]] = []
 
 
 def names(kind: str, pattern: str) -> list[str]:
@@ -71,20 +77,30 @@ def _timed(call: Callable[[], Any]) -> tuple[float, list[str]]:
 
 
 def time_chore(name: str) -> tuple[float, list[str]]:
-    """Return the seconds that a chore takes, and its failure if it has one."""
-    seconds, failures = _timed(CHORES[name])
+    """Return the seconds that a chore takes, and its failure if it has one. "job: N saves" takes any number."""
+    saves = re.fullmatch(r"job: ([\d,]+) saves", name)
+    seconds, failures = _timed(partial(save_events, int(saves[1].replace(",", ""))) if saves else CHORES[name])
     return seconds, [f"the chore: {each}" for each in failures]
 
 
-def _repeat(call: Callable[[], Any], pause: float) -> tuple[float, list[str]]:
+def _repeat(call: Callable[[], Any], pause: float) -> tuple[list[float], list[str]]:
     runs = [_timed(call)]
     while not _stopping.wait(pause):
         runs.append(_timed(call))
-    return max(seconds for seconds, _ in runs), [each for _, failures in runs for each in failures]
+    return [seconds for seconds, _ in runs], [each for _, failures in runs for each in failures]
 
 
-def start_visitors(category: int, atomic: bool) -> None:
-    """Read, and change one category, twenty times a second each."""
+def start_visitors(category: int, atomic: bool, neighbours: bool) -> None:
+    """Read, and change one category, twenty times a second each. ``neighbours`` also write to the jobs' tables."""
+    writes: list[Callable[[], Any]] = [lambda: Category.objects.filter(pk=category).update(name=str(time.time()))]
+    if neighbours:
+        customer, product = (model.objects.filter(pk=model.objects.latest("pk").pk) for model in (Customer, Product))
+        writes += [
+            lambda: Event.objects.create(kind="visit", at=now(), data={}),
+            lambda: customer.update(last_seen=now()),
+            lambda: product.update(stock=time.time_ns() % 99),
+        ]
+    in_turn = cycle(writes)
 
     def read() -> None:
         Product.objects.get(pk=5)
@@ -92,13 +108,13 @@ def start_visitors(category: int, atomic: bool) -> None:
 
     def write() -> None:
         with transaction.atomic() if atomic else nullcontext():
-            Category.objects.filter(pk=category).update(name=str(time.time()))
+            next(in_turn)()
 
     _visitors.extend(_pool.submit(_repeat, call, 0.05) for call in (read, write))
 
 
-def stop_visitors() -> list[tuple[float, list[str]]]:
-    """Return the longest wait and the failures of each visitor."""
+def stop_visitors() -> list[tuple[list[float], list[str]]]:
+    """Return the waits and the failures of each visitor."""
     _stopping.set()
     found = [each.result() for each in _visitors]
     _visitors.clear()

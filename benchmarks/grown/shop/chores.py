@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from decimal import Decimal
 
@@ -13,25 +14,13 @@ from .cases import CASES, MONTH, events, products
 from .models import Event, Line
 
 
-def new_events(count: int) -> list[Event]:
-    return [Event(kind="import", at=MONTH, data={"payment": f"import_{n}"}) for n in range(count)]
-
-
-@transaction.atomic
-def import_row_by_row() -> None:
-    for event in new_events(10_000):
-        event.save()
-
-
-@transaction.atomic
-def update_from_a_feed() -> None:
-    for n in range(1, 3001):
-        products.update_or_create(sku=f"SKU-{n:07}", defaults={"stock": 99})
+def new_events(count: int) -> Iterator[Event]:
+    return (Event(kind="import", at=MONTH, data={"payment": f"import_{n}"}) for n in range(count))
 
 
 @transaction.atomic
 def logged_report() -> None:
-    new_events(1)[0].save()
+    next(new_events(1)).save()
     for name in ("revenue by month", "revenue by category", "best customers"):
         list(CASES[f"report: {name}"]())
 
@@ -55,9 +44,6 @@ CHORES = {
     "compute all search vectors": lambda: products.update(
         vector=SearchVector("name", "description", config="english")
     ),
-    "bulk_create of 50,000 events": lambda: events.bulk_create(new_events(50_000), batch_size=1000),
-    "10,000 saves in one transaction": import_row_by_row,
-    "3,000 update_or_create in one transaction": update_from_a_feed,
     "a report after a write, in one transaction": logged_report,
     "delete half of the events": lambda: events.filter(at__lt=datetime(2025, 7, 1, tzinfo=UTC)).delete(),
     "add an index to the lines, concurrently": add_index,
