@@ -58,6 +58,7 @@ def check_settings(
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
     found += library_checks.of_project(configurations)
+    found += library_checks.of_tracing(configurations)
     found += moving_checks.of_aliases(configurations)
     found += moving_checks.of_comparisons(configurations)
     found += storage_checks.of_storages()

@@ -1,8 +1,9 @@
-"""System checks of what a site from PostgreSQL would lose silently: triggers, column types and features of apps."""
+"""System checks of what a site would lose silently: triggers, column types, features of apps, and traces."""
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from django.apps import apps
 from django.core import checks
 from django.db import connections, router
 
+from .. import dbapi
 from ..configuration import Configuration
 
 _KNOWN_TYPE: Final = re.compile(
@@ -29,6 +31,7 @@ _LOSSES: Final = {
     "watson": "it searches by regular expressions, without stems or ranks",
 }
 """What each of these apps loses if ``connection.vendor`` is not "postgresql"."""
+_TRACED_DRIVERS: Final = ("psycopg", "psycopg2", "sqlite3")
 
 
 def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -59,6 +62,20 @@ def of_project(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
                 hint='If the site does not need that, add "raftsqlite.W063" to SILENCED_SYSTEM_CHECKS.',
                 id="raftsqlite.W063",
             )
+
+
+def of_tracing(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
+    """Warn if OpenTelemetry traces the queries of another driver, but not those of this one."""
+    used = [name for name in _TRACED_DRIVERS if f"opentelemetry.instrumentation.{name}" in sys.modules]
+    if used and configurations and not hasattr(dbapi.connect, "__wrapped__"):
+        yield checks.Warning(
+            f"OpenTelemetry's instrumentor for {used[0]} does not see this backend's queries.",
+            hint="Add these lines to your settings (docs/metrics.md#traces):\n"
+            "    from django_raftsqlite import dbapi\n"
+            "    from opentelemetry.instrumentation.dbapi import trace_integration\n"
+            '    trace_integration(dbapi, "connect", "sqlite")',
+            id="raftsqlite.W070",
+        )
 
 
 def _lost_type(field: Any, connection: Any) -> str | None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import io
+import json
 import subprocess
 import sys
+from textwrap import dedent
 
 import pytest
 from django.core.management import CommandError
@@ -12,6 +14,7 @@ from django.db.utils import ConnectionHandler
 
 from django_raftsqlite import base
 from django_raftsqlite.node.registry import close_node
+from tests.support.projects import Project
 
 
 def register(connection):
@@ -83,3 +86,59 @@ def test_an_open_connection_reads_its_settings_again_only_if_they_change(wrapper
     wrapper.close()
     wrapper.get_connection_params()
     assert len(calls) == 3
+
+
+SETTINGS = """
+from opentelemetry import trace
+from opentelemetry.instrumentation.sqlite3 import SQLite3Instrumentor
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+SPANS, provider = InMemorySpanExporter(), TracerProvider()
+provider.add_span_processor(SimpleSpanProcessor(SPANS))
+trace.set_tracer_provider(provider)
+SQLite3Instrumentor().instrument()
+SECRET_KEY = "x"
+INSTALLED_APPS = ["django_raftsqlite", "django.contrib.sessions"]
+DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": "db.sqlite3"}}
+DATABASES["default"]["OPTIONS"] = {"compatibility": "postgresql"}
+"""
+TRACED = """
+import json
+from django.conf import settings
+from django.contrib.sessions.models import Session
+from django.core.management import call_command
+from django.db import connection, transaction
+from django.utils.timezone import now
+
+call_command("migrate", verbosity=0)
+call_command("check", fail_level="WARNING")
+settings.SPANS.clear()
+Session.objects.create(pk="a secret", expire_date=now())
+with transaction.atomic():
+    for session in Session.objects.iterator():
+        session.save()
+with connection.cursor() as cursor:
+    assert list(cursor.execute("SELECT 1")) == [(1,)]
+spans = settings.SPANS.get_finished_spans()
+names = {span.context.span_id: span.name for span in spans}
+print(json.dumps([(span.name, span.parent and names[span.parent.span_id], dict(span.attributes)) for span in spans]))
+"""
+
+
+@pytest.mark.slow
+def test_the_lines_that_a_check_asks_for_make_opentelemetry_trace_each_query(tmp_path):
+    (tmp_path / "base.py").write_text(SETTINGS)
+    project = Project(tmp_path, "base")
+    project.use("untraced")
+    checked = "import django; django.setup(); from django.core import checks; print(*checks.run_checks())"
+    warning, recipe = project.run("-c", checked).split("#traces):\n")
+    assert "W070) OpenTelemetry's instrumentor for sqlite3" in warning
+    project.use("traced", dedent(recipe))
+    printed = project.run("-c", f"import django; django.setup()\n{TRACED}").splitlines()[-1]
+    spans = json.loads(printed)
+    queries = [name for name, _, attributes in spans if "django_session" in str(attributes)]
+    assert queries == ["INSERT", "SELECT", "UPDATE"]
+    assert ["raftsqlite.commit", "INSERT"] in [span[:2] for span in spans]
+    assert "a secret" not in printed
