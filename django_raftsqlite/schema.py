@@ -21,7 +21,7 @@ from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
 from .migrating.stored import Clause, without_parts
 from .migrating.undeclared import Undeclared, replacing_kept, with_clauses
-from .postgresql.inverted.editor import InvertedIndexEditor
+from .postgresql.collation.editor import CompanionEditor
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -39,7 +39,7 @@ WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 
 """Keeps the highest counter of a renamed table. A restore to before the renaming leaves one under the new name."""
 
 
-class DatabaseSchemaEditor(InvertedIndexEditor):
+class DatabaseSchemaEditor(CompanionEditor):
     """Django's SQLite schema editor for a database that others write to meanwhile.
 
     It remakes tables with ``PRAGMA foreign_keys = OFF``, which the driver sends along with the transaction, so that
@@ -96,7 +96,7 @@ class DatabaseSchemaEditor(InvertedIndexEditor):
                     for table in self._deleted_tables:
                         drop_references(self, table)
                     self._check()
-                    self.update_inverted_indexes()
+                    self.update_derived_indexes()
             except BaseException as error:
                 BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
                 raise

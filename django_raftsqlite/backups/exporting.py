@@ -17,7 +17,9 @@ from ..node.api import NodeConfig
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.file.copying import layout_of, need_space
 from ..sqlite.replay.restoring import prepare
+from ..sqlite.service_tables import COMPANION
 from ..sqlite.tables import drop_internal_tables
+from ..sqlite.text import quoted
 from .progress import SILENT, Progress
 from .restoring import RestoreFailed, restore_errors
 
@@ -54,6 +56,9 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
         prepare(fetched, prepared, layout, config.registrars, MODE)
         with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
             drop_internal_tables(writer)
+            companions: Any = writer.execute("SELECT name FROM sqlite_schema WHERE name GLOB ?", [f"{COMPANION}*"])
+            for (name,) in companions.fetchall():  # plain SQLite could not write to their tables
+                writer.execute(f"DROP INDEX {quoted(name)}")
         os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
         prepared.replace(target)
         files.sync(target.parent)

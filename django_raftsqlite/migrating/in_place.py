@@ -17,7 +17,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor, _related_no
 from django.db.migrations import AddField
 from django.db.models import CheckConstraint, Value
 
-from ..sqlite.service_tables import INVERTED
+from ..sqlite.service_tables import COMPANION, INVERTED
 from ..sqlite.text import tokens
 from .declarations import without_stale
 from .undeclared import KEPT, Undeclared
@@ -266,7 +266,7 @@ class InPlace:
             declared |= {index.name for index in meta.indexes}
             for names in meta.unique_together:
                 declared.add(_index_name(editor._create_unique_sql(model, [meta.get_field(name) for name in names])))
-        present = {name for (name,) in self._objects(model, "index", "name")}
+        present = {name for (name,) in self._objects(model, "index", "name") if not name.startswith(COMPANION)}
         for column in others:
             present -= {name for (name,) in editor.look_up(_INDEXES_OF, meta.db_table, column)} - declared
         return declared <= present <= declared | {constraint.name for constraint in meta.constraints}

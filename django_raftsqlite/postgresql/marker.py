@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ..sqlite.errors import POSTGRESQL_PREFIXES
+from ..sqlite.service_tables import COMPANION
 from ..sqlite.text import outer_tokens, tokens
 
 MARKER = "raftsqlite_compatibility"
@@ -46,7 +47,10 @@ def definitions(sql: str) -> list[str]:
 def needing_our_functions(connection: Any) -> Iterator[str]:
     """Name the parts of the schema that call a function, or use a collation, which plain SQLite does not have."""
     query = "SELECT type, name, sql FROM sqlite_schema WHERE instr(sql, ?) AND sql NOT LIKE 'CREATE VIRTUAL%'"
-    for kind, name, sql in look_up(connection, query, "pg"):
+    found = look_up(connection, query, "pg")
+    if any(name.startswith(COMPANION) for _, name, _ in found):
+        yield 'the indexes for OPTIONS["collation"]'
+    for kind, name, sql in (row for row in found if not row[1].startswith(COMPANION)):
         for part in definitions(sql) if kind == "table" else [sql]:
             first, second, *_ = words = [*tokens(part), *tokens(" ;")]
             if not any(word.kind == "word" and word.text.startswith(POSTGRESQL_PREFIXES) for word in words):

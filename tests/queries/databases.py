@@ -127,20 +127,20 @@ def rolled_back() -> Iterator[None]:
 
 
 @contextmanager
-def running_databases() -> Iterator[Databases]:
-    """Run both databases, which are empty, until the block ends."""
+def running_databases(collation: str | None = None) -> Iterator[Databases]:
+    """Run both databases, which are empty, until the block ends. ``collation`` is the value of that option."""
     with ExitStack() as stack:
         stack.enter_context(override_settings(USE_TZ=True, TIME_ZONE="UTC", DEBUG=False, DATABASE_ROUTERS=[]))
         stack.enter_context(modify_settings(INSTALLED_APPS={"append": ["django.contrib.postgres", "tests.queries"]}))
         server = stack.enter_context(running_postgresql())
-        theirs = server.new_database(locale="C.UTF-8")
+        theirs = server.new_database(locale=f"{collation or 'C'}.UTF-8")
         theirs["OPTIONS"] = {"options": "-c synchronous_commit=off -c jit=off"}
         folder = stack.enter_context(scratch_folder())
         stack.callback(close_nodes)
         ours = {
             "ENGINE": "django_raftsqlite",
             "NAME": folder / "db.sqlite3",
-            "OPTIONS": {"compatibility": "postgresql"},
+            "OPTIONS": {"compatibility": "postgresql", "collation": collation},
         }
         databases = Databases(*(ConnectionHandler({"default": each})["default"] for each in (theirs, ours)))
         for connection in databases:

@@ -17,7 +17,7 @@ from .catalog import INDEXES, PENDING, Build, Index, LookUp
 
 
 class InvertedIndexEditor(DatabaseSchemaEditor):
-    """A schema editor whose subclass calls :meth:`update_inverted_indexes` before it exits."""
+    """A schema editor whose subclass calls :meth:`update_derived_indexes` before it exits."""
 
     look_up: LookUp
     _has_executed = False
@@ -42,7 +42,7 @@ class InvertedIndexEditor(DatabaseSchemaEditor):
             self._unchanged = [definition for definition in intact if _is_copied(self.look_up, definition)]
         super().delete_model(model, handle_autom2m)  # type: ignore[call-arg]
 
-    def update_inverted_indexes(self) -> None:
+    def update_derived_indexes(self) -> None:
         """Follow the changes that this editor has made."""
         if self._has_executed:
             reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
@@ -63,10 +63,10 @@ def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
     return not look_up(f"SELECT 1 FROM {quoted(definition.table)} AS old WHERE NOT EXISTS ({found}) LIMIT 1")
 
 
-def is_supported(connection: Any) -> bool:
-    """Return whether all members know that the triggers and tables take no part in row locks."""
+def is_supported(connection: Any, since: int = INVERTED_INDEXES_SINCE) -> bool:
+    """Return whether all members know a kind of index: by default, that these triggers take no part in row locks."""
     with connection.wrap_database_errors, Gateway.behind(connection).reading() as reader:
-        return read_protocol(reader) >= INVERTED_INDEXES_SINCE
+        return read_protocol(reader) >= since
 
 
 def reconcile(editor: Any, *, creates: bool) -> None:

@@ -1,0 +1,151 @@
+"""The companion of an index: the same index with the key of each text, which so has the option's order.
+
+Companions follow from the stored schema alone, so they need no model, and SQLite renames their tables and columns.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+import apsw
+
+from ...common.unhooked import UnhookedConnection
+from ...exceptions import Error
+from ...sqlite.determinism.functions import register
+from ...sqlite.service_tables import COMPANION, PREFIX
+from ...sqlite.sql.table_keys import index_terms
+from ...sqlite.text import folded, has_keyword, outer_tokens, quoted, tokens
+from .. import functions
+from ..functions.collation import EN_US
+from ..inverted.catalog import LookUp, is_stub
+from ..marker import definitions
+
+_SCHEMA: Final = f"""
+SELECT type, name, tbl_name, sql FROM sqlite_schema
+WHERE type IN ('table', 'index') AND sql NOT LIKE 'CREATE VIRTUAL%'
+AND tbl_name NOT GLOB '{PREFIX}*' AND tbl_name NOT GLOB '_{PREFIX}*' AND tbl_name NOT GLOB 'sqlite_*' ORDER BY name
+"""
+_CONSTRAINTS: Final = frozenset(("CONSTRAINT", "UNIQUE", "PRIMARY", "FOREIGN", "CHECK"))
+_LITERAL: Final = r"'(?:[^']|'')*'"
+_COMPARISON: Final = re.compile(
+    rf"""{_LITERAL}|("[^"]+") (?:([<>]=?) ({_LITERAL})|BETWEEN ({_LITERAL}) AND ({_LITERAL}))"""
+)
+"""A column's comparison with constants, as Django writes it in the condition of an index. Other texts are skipped."""
+
+
+class Companion(NamedTuple):
+    """A companion's table, and the ``definition`` that follows the table's name in `CREATE INDEX`."""
+
+    table: str
+    definition: str
+
+    @property
+    def identity(self) -> tuple[str, ...]:
+        """What stays the same if SQLite spells a name differently."""
+        words = (each.text if each.kind == "string" else folded(each.name) for each in tokens(self.definition))
+        return folded(self.table), *words
+
+
+def differences(look_up: LookUp, *, wanted: bool) -> tuple[list[Companion], list[str]]:
+    """Return the companions that are missing, and the names of those that must go. All must, unless ``wanted``."""
+    schema: dict[str, dict[str, list[str]]] = {"table": {}, "index": {}}
+    present = {}
+    for kind, name, table, sql in look_up(_SCHEMA):
+        if name.startswith(COMPANION):
+            present[name] = Companion(table, sql[_opening(sql) :]).identity
+        else:
+            schema[kind].setdefault(table, []).append(sql)
+    derived = {
+        identity: each
+        for table, (sql,) in (schema["table"].items() if wanted else ())
+        for identity, each in _companions(table, sql, *schema["index"].get(table, ())).items()
+    }
+    stored = set(present.values())
+    missing = [each for identity, each in derived.items() if identity not in stored]
+    return missing, [name for name, identity in present.items() if identity not in derived]
+
+
+def _opening(sql: str) -> int:
+    return next(start for start, token in outer_tokens(sql) if token.text == "(")
+
+
+@lru_cache(maxsize=4096)
+def _companions(name: str, sql: str, *indexes: str) -> dict[tuple[str, ...], Companion]:
+    table = _Table(sql)
+    declared = [(terms, "1") for terms in table.uniques]
+    declared += [(definitions(each), index_terms(each)[1].strip()) for each in indexes if not is_stub(each)]
+    found = []
+    for terms, condition in declared:
+        plain = [each.strip() for each in terms], condition
+        if (keyed := (list(map(table.keyed_term, plain[0])), table.keyed_condition(condition))) != plain:
+            where = "" if condition == "1" else f" WHERE {keyed[1]}"
+            found.append(Companion(name, f"({', '.join(keyed[0])}){where}"))
+    return {each.identity: each for each in found}
+
+
+class _Table:
+    """What a `CREATE TABLE` says of its columns, by their folded names.
+
+    - ``columns`` has a sample of each column's values, as SQL: a text for one that has the default collation.
+    - ``keys`` holds the primary and foreign keys, and ``uniques`` the terms of each unique constraint.
+    """
+
+    def __init__(self, sql: str) -> None:
+        self.columns: dict[str, str] = {}
+        self.keys: set[str] = set()
+        self.uniques: list[list[str]] = []
+        for part in definitions(sql):
+            first, *rest = outer = [token for _, token in outer_tokens(part)]
+            words = {token.text.upper() for token in outer if token.kind == "word"}
+            if first.text.upper() not in _CONSTRAINTS:
+                terms = [first.text]
+                is_text = bool(rest) and rest[0].text.lower() in {"varchar", "text"} and "COLLATE" not in words
+                self.columns[folded(first.name)] = "'a'" if is_text and "JSON_VALID" not in part else "NULL"
+            else:
+                terms = definitions(part)
+            if "UNIQUE" in words:
+                self.uniques.append(terms)
+            if not words.isdisjoint(("PRIMARY", "REFERENCES")):
+                self.keys.update(folded(next(tokens(each)).name) for each in terms)
+
+    def keyed_term(self, term: str) -> str:
+        """Return a term of an index, with its key if it is a text."""
+        value, direction = re.fullmatch(r"(?is)(.*?)\s*(\b(?:ASC|DESC))?", term).groups()  # type: ignore[union-attr]
+        return f"{EN_US}({value}) {direction or ''}".rstrip() if self._is_text(value) else term
+
+    def keyed_condition(self, condition: str) -> str:
+        """Return the condition of an index as a query writes it."""
+
+        def keyed(found: re.Match[str]) -> str:
+            column, sign, value, low, high = found.groups()
+            if not column or value == "''" or not self._is_text(column):
+                return found[0]
+            rest = f"{sign} {EN_US}({value})" if sign else f"BETWEEN {EN_US}({low}) AND {EN_US}({high})"
+            return f"{EN_US}({column}) {rest}"
+
+        return _COMPARISON.sub(keyed, condition)
+
+    def _is_text(self, value: str) -> bool:
+        words = [folded(token.name) for token in tokens(value) if token.text not in {"(", ")"}]
+        if len(words) == 1:
+            return self.columns.get(words[0]) == "'a'" and words[0] not in self.keys
+        if has_keyword(value, "COLLATE") or value.rstrip(")").endswith(", x''"):  # no query sorts by equal NULLs
+            return False
+        row = ", ".join(f"{sample} AS {quoted(name)}" for name, sample in self.columns.items() if name in words)
+        return bool(row) and _gives_text(value, row)
+
+
+@lru_cache(maxsize=1024)
+def _gives_text(expression: str, row: str) -> bool:
+    """Return whether an expression makes a text of a sample row, in which each key of JSON has a text."""
+    with closing(UnhookedConnection(":memory:")) as connection:
+        register(connection, [functions.register])
+        for name, count in (("json_type", 2), ("->>", 2), ("pg1_json_text", 1)):
+            connection.create_scalar_function(name, lambda *_: "text", count)
+        try:
+            return bool(connection.execute(f"SELECT typeof({expression}) FROM (SELECT {row})").get == "text")
+        except (apsw.Error, Error, ValueError):  # such as a cast to a number, or a function of the project's
+            return False

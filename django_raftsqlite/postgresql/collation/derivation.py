@@ -1,0 +1,99 @@
+"""The collation of an expression, by PostgreSQL's rules (https://www.postgresql.org/docs/15/collation.html)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from django.db.models.expressions import Col, Func, RawSQL
+from django.db.models.functions import Collate
+from django.db.models.sql import InsertQuery, Query
+
+from ...sqlite.text import has_keyword
+from ..expressions import types
+from ..expressions.sql import Rewritten
+from ..functions.collation import CASELESS, EN_US, ICU
+from ..translations import writes_own_sql
+from .names import BINARY, meaning_of
+
+_KEY, _DEFAULT, _DECLARED, _EXPLICIT, _APPLIED = range(5)
+"""The ranks of the reasons for a collation. The highest decides."""
+_OURS: Final = (EN_US, ICU, CASELESS)
+
+
+class Collated(Rewritten):
+    """A node whose SQL already has the right order."""
+
+
+def is_text(node: Any) -> bool:
+    """Return whether a resolved expression is a text."""
+    if (found := types.type_of(node)) not in {types.UNKNOWN, types.OTHER}:
+        return found == types.TEXT
+    if (field := types.declared_field(node)) is None and isinstance(node, Func):  # a CharField beside a TextField
+        return any(map(is_text, node.source_expressions))
+    return types.type_of_field(field) == types.TEXT
+
+
+def default_collation(compiler: Any) -> str:
+    """Return the collation of a text that has none of its own."""
+    return EN_US if compiler.connection.collation and _reads_or_writes(compiler.query) else BINARY
+
+
+def _reads_or_writes(query: Any) -> bool:
+    """Return whether a query is a statement, and not a part of a schema or the validation of a constraint."""
+    return bool(query.alias_cols and (query.alias_map or hasattr(query, "inner_query") or type(query) is InsertQuery))
+
+
+def collation_of(compiler: Any, *operands: Any) -> str | None:
+    """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
+    if not (_reads_or_writes(compiler.query) and all(map(is_text, operands))):
+        return None
+    reasons = (reason for each in operands for reason in _reasons(each, compiler.connection, is_whole=True))
+    _, name = max(reasons, key=lambda reason: reason[0], default=(_DEFAULT, "default"))
+    name = default_collation(compiler) if name == "default" else name
+    return name if name in _OURS else None
+
+
+def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[int, str]]:
+    """Yield each collation within a text, with its rank. ``is_whole`` says that no function has changed the text."""
+
+    def named(name: str) -> str:
+        return name if name == "default" else meaning_of(name, connection) or name
+
+    if isinstance(node, Collated) or _has_own_collation(node):
+        yield _APPLIED, BINARY
+    elif isinstance(node, Collate):
+        yield _EXPLICIT, named(node.collation)
+    elif isinstance(node, Col):
+        if declared := getattr(types.column_field(node.target), "db_collation", None):
+            yield _DECLARED, named(declared)
+        else:
+            yield (_KEY, BINARY) if is_whole and _is_key(node.target) else (_DEFAULT, "default")
+    elif passed := _passed_on(node):
+        for each in passed:
+            yield from _reasons(each, connection, is_whole=is_whole)
+    elif sources := getattr(node, "get_source_expressions", list)():
+        yield _DEFAULT, "default"
+        for each in filter(is_text, getattr(node, "source_expressions", sources)):
+            yield from _reasons(each, connection, is_whole=False)
+
+
+def _passed_on(node: Any) -> list[Any]:
+    """Return the expressions from which a node takes its value unchanged."""
+    if isinstance(node, Query):
+        return types.selected(node)
+    if isinstance(node, types.CHOOSING):
+        return types.branches(node)
+    inner = types.rule_for(types.WRAPPED, node)
+    return [found] if inner and (found := inner(node)) is not None else []
+
+
+def _is_key(field: Any) -> bool:
+    return bool(field.is_relation or (hasattr(field, "model") and field in field.model._meta.pk_fields))
+
+
+def _has_own_collation(node: Any) -> bool:
+    if not writes_own_sql(node):
+        return False
+    template = getattr(node, "extra", {}).get("template", getattr(node, "template", ""))
+    return has_keyword(node.sql if isinstance(node, RawSQL) else str(template), "COLLATE")
