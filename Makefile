@@ -195,12 +195,12 @@ storages: $(INSTALLED)  ## Backups and the archive on S3, Google Cloud Storage a
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
 
-GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP))
+GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP)) $(if $(LOCALE),--locale)
 
-bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder BESIDE=1 TIMES=10.
+bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder LOCALE=1 BESIDE=1 TIMES=10.
 	$(BIN)/python -m benchmarks.grown.pages $(GROWN) $(if $(BESIDE),--beside) $(if $(TIMES),--times $(TIMES))
 
-bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes: CUSTOMERS=50000 ONLY=prices KEEP=folder. WHEEL=file adds a release.
+bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes: CUSTOMERS=50000 ONLY=prices KEEP=folder LOCALE=1. WHEEL=file adds a release.
 	$(BIN)/python -m benchmarks.grown.chores $(GROWN) $(if $(WHEEL),--wheel $(WHEEL))
 
 search-answers: $(INSTALLED)  ## The functions of search and trigrams on random input, compared with PostgreSQL: SEEDS=10000. TEXTS=django/docs adds paragraphs.

@@ -138,7 +138,7 @@ def main() -> int:
     options = parser.parse_args()
     plan = Plan(options.only, options.saves, {})
     with data_folder(options.keep) as folder:
-        with postgresql(folder, options.customers) as source:
+        with postgresql(folder, options.customers, locale=options.locale) as source:
             single = moved_in(folder, source)
             released = moved_in(folder, source, options.wheel) if options.wheel else None
             psql(source, "-c", "DROP DATABASE IF EXISTS chores")

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from ..postgresql import find_programs, other_user
+from ..postgresql import find_programs, make_locale, other_user
 
 ROOT = Path(__file__).resolve().parents[2]
 ANSWER_SECONDS = 900
@@ -30,6 +30,7 @@ class Site:
 
     database: dict[str, Any]
     package: Path = ROOT
+    has_locale: bool = False
 
     def changed(self, name: object, **options: Any) -> Site:
         """Return the site with another ``NAME``, and more ``OPTIONS``."""
@@ -99,6 +100,7 @@ def new_parser(description: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--customers", type=int, default=50_000, help="5000 or more; default: %(default)s")
     parser.add_argument("--keep", metavar="FOLDER", help="keep the databases here, or use those that it has")
     parser.add_argument("--only", default="", metavar="REGEX", help="only the names that match")
+    parser.add_argument("--locale", action="store_true", help="sort by en_US.UTF-8; needs a --keep of its own")
     return parser
 
 
@@ -112,12 +114,11 @@ def data_folder(kept: str | None) -> Iterator[Path]:
 
 
 @contextmanager
-def postgresql(folder: Path, customers: int) -> Iterator[Site]:
+def postgresql(folder: Path, customers: int, *, locale: bool = False) -> Iterator[Site]:
     """Run PostgreSQL on a Unix socket, without parallel workers and JIT. Fill it if it is new."""
     programs, data = find_programs(), folder / "postgresql"
-    site = Site(
-        {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "HOST": str(data)}
-    )
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "HOST": str(data)}
+    site = Site(database, has_locale=locale)
     is_new = not data.exists()
     data.mkdir(parents=True, exist_ok=True)
     as_user = []
@@ -125,8 +126,12 @@ def postgresql(folder: Path, customers: int) -> Iterator[Site]:
         user = other_user()
         os.chown(data, user.pw_uid, user.pw_gid)
         as_user = ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
+    if locale:
+        make_locale(folder)
+        as_user += ["env", f"LOCPATH={folder}"]
     if is_new:
-        _run(*as_user, programs / "initdb", "-D", data, "-U", "postgres", "--auth=trust", "--locale=C.UTF-8")
+        name = "en_US.UTF-8" if locale else "C.UTF-8"
+        _run(*as_user, programs / "initdb", "-D", data, "-U", "postgres", "--auth=trust", f"--locale={name}")
     control = [*as_user, programs / "pg_ctl", "-D", data, "-l", data / "log", "--timeout=600"]
     _run(*control, "start", "-o", f"-h '' -k '{data}' -c max_parallel_workers_per_gather=0 -c jit=off")
     try:
@@ -149,6 +154,8 @@ def moved_in(folder: Path, source: Site, wheel: Path | None = None) -> Site:
             archive.extractall(package)
     path = folder / "db.sqlite3"
     options = {"reads": "current", "compatibility": "postgresql"}
+    if source.has_locale and wheel is None:
+        options["collation"] = "en_US"
     site = Site({"ENGINE": "django_raftsqlite", "NAME": str(path), "OPTIONS": options}, package)
     if not path.exists():
         began = time.monotonic()

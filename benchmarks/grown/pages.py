@@ -31,7 +31,7 @@ class Result(NamedTuple):
 def measure(folder: Path, customers: int, options: argparse.Namespace) -> dict[str, Result]:
     """Print and return the results at one size."""
     results = {}
-    with postgresql(folder, customers) as source, ExitStack() as stack:
+    with postgresql(folder, customers, locale=options.locale) as source, ExitStack() as stack:
         there, here = Worker(stack, source), Worker(stack, moved_in(folder, source))
         print(f"{'ms':50}{'PostgreSQL':>10}{'here':>10}{'ratio':>8}")
         for name in here.call("names", "cases", options.only):

@@ -16,6 +16,7 @@ from .tables import Table
 from .vectors import stale_vectors
 
 SETTING = 'OPTIONS["compatibility"] = "postgresql"'
+COLLATION = 'OPTIONS["collation"] = "en_US"'
 
 _UNSUPPORTED = re.compile(r"(\w*range|hstore)(\[\d*])*")
 _WITHOUT_SETTING = {
@@ -49,10 +50,7 @@ def differences(plan: Plan) -> list[str]:
         return list(stale_vectors(plan))
     compatible = is_compatible(connections[target])
     _refuse_fields(plan, compatible=compatible)
-    notes = [
-        f"{source.alias} sorts text by the locale {locale}, and {target} by code points: B comes before a."
-        for (locale,) in source.run(_TEXT_ORDER)
-    ]
+    notes = list(_order_of_text(source, connections[target]))
     found: dict[str, list[str]] = {}
     for old, new in plan.pairs:
         for what, name in _lost_rules(old, new):
@@ -71,6 +69,28 @@ def differences(plan: Plan) -> list[str]:
         ]
         notes.append("\n  ".join(lines))
     return [*notes, *stale_vectors(plan)]
+
+
+def _order_of_text(source: Postgresql, target: Any) -> Iterator[str]:
+    """Compare the source's locale with the target's option, and name the line to add or remove."""
+    locale = next((name for (name,) in source.run(_TEXT_ORDER)), None)
+    has_option = bool(getattr(target, "collation", None))
+    switch = f"and run: manage.py raft compatibility --database {target.alias}"
+    if locale is None:
+        if has_option:
+            yield (
+                f"{source.alias} sorts text by code points, and {target.alias} by the locale en_US: a comes before B. "
+                f"To keep the order, remove {COLLATION}, {switch}"
+            )
+        return
+    theirs = f"{source.alias} sorts text by the locale {locale}, and {target.alias} by"
+    is_same = re.fullmatch(r"(?i)en_(US|GB)\.utf-?8", locale)
+    if not has_option:
+        lines = COLLATION if is_compatible(target) else f"{SETTING} and {COLLATION}"
+        aim = "To keep the order" if is_same else "For the nearest order"
+        yield f"{theirs} code points: B comes before a. {aim}, add {lines}, {switch}"
+    elif not is_same:
+        yield f"{theirs} en_US.UTF-8: punctuation and some letters may have another place."
 
 
 def _refuse_fields(plan: Plan, *, compatible: bool) -> None:
@@ -105,8 +125,15 @@ def _lost_rules(old: Table, new: Table) -> Iterator[tuple[str, str]]:
         if name not in kept:
             yield f"{target} lacks these triggers", f"{name} of {label}"
     for (column,) in old.engine.run(_COLLATED, old.name):
-        if column in old.columns:
+        if column in old.columns and not _keeps_collation(old.fields[old.columns.index(column)], target):
             yield "These fields lose PostgreSQL's way of comparing text", old.label(old.columns.index(column))
+
+
+def _keeps_collation(field: Any, alias: str) -> bool:
+    from ..postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
+
+    name = getattr(field, "db_collation", None)
+    return bool(name and is_compatible(connections[alias]) and meaning_of(name, connections[alias]))
 
 
 def _constraints(table: Table) -> dict[str, Any]:

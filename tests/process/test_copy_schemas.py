@@ -232,3 +232,4 @@ def test_the_order_of_text_is_named_unless_it_is_that_of_code_points(site):
         site(f"call_command('migrate', database={name!r}, run_syncdb=True, verbosity=0)")
         said = site.raft(f"copy --from {name} --to default", status=1)
         assert ("sorts text by the locale de," in said) == ("sorts text" in said) == named
+        assert ('and OPTIONS["collation"] = "en_US", and run' in said) == named

@@ -234,4 +234,12 @@ CASES = {
         .annotate(sum=Sum(Cast(KT("data__amount"), IntegerField())))
         .order_by("channel")
     ),
+    "order: customers by email": lambda: customers.order_by("email").values_list("email")[:50],
+    "order: the next page by email": lambda: customers.filter(email__gt="n").order_by("email")[:50],
+    "order: first and last email": lambda: customers.aggregate(Min("email"), Max("email")),
+    "order: customers by name, without an index": lambda: customers.order_by("name", "pk")[:50],
+    "order: products by number, with their sales": lambda: products.annotate(n=Count("line")).order_by("-sku")[:24],
+    "order: a category by name": lambda: products.filter(category=7).order_by("name", "pk")[:24],
+    "order: an export of 5,000 by name": lambda: products.order_by("name", "pk").values_list("name")[:5000],
+    "order: the values of a filter": lambda: orders.values_list("status").distinct().order_by("status"),
 }
