@@ -79,7 +79,7 @@ def _order_of_text(source: Postgresql, target: Any) -> Iterator[str]:
     if locale is None:
         if has_option:
             yield (
-                f"{source.alias} sorts text by code points, and {target.alias} by the locale en_US: a comes before B. "
+                f"{source.alias} sorts text by code points, and {target.alias} by the locale en_US. "
                 f"To keep the order, remove {COLLATION}, {switch}"
             )
         return

@@ -1,4 +1,4 @@
-"""Indexes store the sort keys, so those may never change. ``tests/queries`` compares their order with PostgreSQL's."""
+"""Indexes store the sort keys, so those never change. ``tests/queries`` compares their order with PostgreSQL's."""
 
 import hashlib
 import random
