@@ -12,9 +12,10 @@ from django.db import Error, connections, models, router
 
 from ..configuration import Configuration
 from ..consistency import reads
-from ..postgresql.constraints import DEFERRABLE_HINT, deferrable_faults
+from ..postgresql.constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
+from ..postgresql.expressions.now import FRACTION, now_sql
 from ..postgresql.functions.decimals import STORED_DIGITS
-from ..postgresql.marker import stored_compatibility
+from ..postgresql.marker import look_up, stored_compatibility
 
 
 def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -25,6 +26,8 @@ def of_constraints(configurations: Mapping[str, Configuration]) -> Iterator[chec
         if any(meta.can_migrate(connections[each]) and router.allow_migrate_model(each, model) for each in aliases):
             for fault in deferrable_faults(model, meta.constraints):
                 yield checks.Error(fault, hint=DEFERRABLE_HINT, obj=model, id="raftsqlite.E030")
+            # An error would stop a site whose table an earlier release has created.
+            yield from (checks.Warning(fault, obj=model, id="raftsqlite.W051") for fault in clock_faults(model))
 
 
 def of_decimals(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -50,12 +53,20 @@ def _refuses_a_third(field: Any) -> bool:
 
 
 def of_database(connection: Any) -> Iterator[checks.CheckMessage]:
-    """Warn if the database is made for the other value of the setting."""
+    """Warn if the database is made for the other value of the setting, or for another time zone."""
     try:
         with reads("local"):
             stored = stored_compatibility(connection)
+            outdated = _with_outdated_now(connection) if stored == connection.compatibility else []
     except Error:
         return  # the node has no content yet
+    if outdated:
+        yield checks.Warning(
+            f"{connection.alias}: in these tables, a default with Now() does not give the time in the zone "
+            f"{connection.timezone_name or 'of this machine'}: {', '.join(outdated)}.",
+            hint=f"Run: manage.py raft compatibility --database {connection.alias}",
+            id="raftsqlite.W052",
+        )
     if stored not in {None, connection.compatibility}:
         harm = (
             "constraints may be missing, and lookups may miss stored values"
@@ -71,7 +82,14 @@ def of_database(connection: Any) -> Iterator[checks.CheckMessage]:
         )
 
 
+def _with_outdated_now(connection: Any) -> list[str]:
+    """Return the tables whose SQL for ``Now()`` was written for another zone, or for other rules of the zone."""
+    query = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND instr(sql, ?) ORDER BY name"
+    found = look_up(connection, query, FRACTION) if connection.compatibility == "postgresql" else []
+    return [name for name, sql in found if FRACTION in sql.replace(now_sql(connection.timezone_name), "")]
+
+
 def mismatches(alias: str) -> list[str]:
-    """Return the warning of :func:`of_database`, if there is one, as text for a command."""
+    """Return the warnings of :func:`of_database` as texts for a command."""
     with closing(connections.create_connection(alias)) as connection:
         return [f"{each.msg} {each.hint}" for each in of_database(connection)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Callable
 from datetime import datetime
 from decimal import InvalidOperation
@@ -68,6 +69,13 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             # PostgreSQL keeps the instant, and returns it as a local time.
             value = value.astimezone(settings.TIME_ZONE and timezone.get_default_timezone()).replace(tzinfo=None)
         return super().adapt_datetimefield_value(value)
+
+    def zone_name(self, name: str | None) -> str | None:
+        """Return a zone's name for Django's SQL functions, which take the name of a fixed "+0200" for 200 hours."""
+        return name and re.sub(r"^([+-]\d\d)(\d\d)$", r"UTC\1:\2", name)
+
+    def _convert_tznames_to_sql(self, tzname):
+        return super()._convert_tznames_to_sql(self.zone_name(tzname))  # type: ignore[misc]
 
     def adapt_ipaddressfield_value(self, value):
         if value:

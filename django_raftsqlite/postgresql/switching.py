@@ -17,7 +17,7 @@ from django.db.migrations.state import ProjectState
 
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
-from .constraints import DEFERRABLE_HINT, deferrable_faults
+from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
 from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions, stored_compatibility
@@ -108,6 +108,7 @@ def unsupported(connection: Any, model: Any) -> Iterator[str]:
     """Yield a sentence for each part of a model that cannot work with the alias's setting."""
     if connection.compatibility == "postgresql":
         yield from (f"{fault} {DEFERRABLE_HINT}" for fault in deferrable_faults(model, model._meta.constraints))
+        yield from clock_faults(model)
         return
     for field in model._meta.local_concrete_fields:
         if is_array(field) or field.db_type(connection) == "tsvector":

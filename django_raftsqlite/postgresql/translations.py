@@ -29,6 +29,7 @@ ORDER: Final = (
     "expressions.numbers",
     "expressions.days",
     "expressions.times",
+    "expressions.now",
     "expressions.text",
     # These convert between the types.
     "expressions.casts",

@@ -3,7 +3,7 @@
 - ``types`` finds the type that PostgreSQL gives an expression, and ``sql`` composes SQL.
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
 - ``casts`` converts between types, also where the branches of an expression differ.
-- ``text`` and ``times`` hold the lookups and functions on those types.
+- ``text`` and ``times`` hold the lookups and functions on those types, and ``now`` the present time.
 - ``rewriting`` says when a query gets quicker SQL than a schema. ``quick_decimals`` writes that SQL with ``units``
   and ``totals``. ``quick_times`` and ``days`` write it with ``zones``.
 - ``wide_decimals`` fits values into fields of more than 15 digits.

@@ -72,7 +72,7 @@ def _zones(node: Any, compiler: Any) -> tuple[str, str] | None:
     stored = str(compiler.connection.timezone_name)
     declared = types.type_of_field(types.declared_field(node.lhs)).kind
     if declared == "datetime" and type_of(node.lhs).kind in {"datetime", "timestamp"}:
-        local = node.get_tzname()
+        local = compiler.connection.ops.zone_name(node.get_tzname())
         if local is None or zones.is_known(local):
             return stored, local or stored
     elif declared in {"date", "time"} and node.tzinfo is None:

@@ -20,20 +20,9 @@ from .rewriting import may_repeat, rewritten
 from .sql import Rewritten, by_django, call, fill, is_repeatable, ordinary, over, refusal
 from .types import DURATION, MOMENTS, type_of
 
-_NOW: Final = (
-    "(strftime('%%Y-%%m-%%d %%H:%%M:%%S', 'now') || "
-    "ifnull(nullif(substr(strftime('%%f', 'now'), 3), '.000') || '000', ''))"
-)
-"""The statement's time, spelled as Python does: with six digits after the point, or without a point."""
-
 _PARTS: Final = frozenset(
     ("year", "iso_year", "quarter", "month", "week", "week_day", "iso_week_day", "day", "hour", "minute", "second")
 )
-
-
-@translates(functions.Now)
-def _now(_node: Any, _compiler: Any) -> Sql:
-    return _NOW, []
 
 
 @translates(CombinedExpression, DurationExpression, TemporalSubtraction)
