@@ -90,3 +90,5 @@ QUICK_REGEX_SINCE = 7
 
 COLLATIONS_SINCE = 8
 """Writes and the schema may use the functions and collations by which text sorts under a locale."""
+EVERYDAY_FUNCTIONS_SINCE = 8
+"""Writes and the schema may call PostgreSQL's everyday functions, such as `split_part`, and `pg2_jsonb_set`."""

@@ -12,6 +12,7 @@ from django.utils.module_loading import import_string
 from ..common.wording import kind, listed, suggest
 from ..dbapi.freshness import LEVELS, Level
 from ..postgresql import functions as postgresql_functions
+from ..postgresql.functions import everyday
 from ..sqlite.determinism.functions import Registrar
 from .given import Given
 
@@ -140,6 +141,7 @@ def register_django_functions(registry: FunctionRegistry) -> None:
     """Register the functions of Django's sqlite3 backend, such as REGEXP, and those for PostgreSQL's answers."""
     register(registry)
     postgresql_functions.register(registry)
+    everyday.register(registry)
 
 
 def load_functions(path: object) -> Registrar:

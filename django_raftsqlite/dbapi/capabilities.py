@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 import weakref
+from collections.abc import Mapping
 from typing import Final
 
 from ..common.clock import monotonic
 from ..common.protocols import (
     COLLATIONS_SINCE,
+    EVERYDAY_FUNCTIONS_SINCE,
     NEWEST,
     POSTGRESQL_FUNCTIONS_SINCE,
     QUICK_REGEX_SINCE,
@@ -18,11 +20,12 @@ from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
-from ..sqlite.determinism.names import scan, without_kind
+from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.names import Names, function, scan, schema_uses, without_kind
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
 from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.tables import read_protocol
-from ..sqlite.text import renamed
+from ..sqlite.text import renamed, traits
 from .reading import Readers
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
@@ -36,6 +39,7 @@ The cache is used only if a write calls such a function indirectly, for example 
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
+_everyday: weakref.WeakKeyDictionary[Node, tuple[object, Names, Mapping[str, Names]]] = weakref.WeakKeyDictionary()
 _upgraded: weakref.WeakSet[Node] = weakref.WeakSet()
 
 
@@ -78,7 +82,27 @@ _SINCE: Final = dict.fromkeys(("pg2_caseless", "pg2_en_us", "pg2_icu"), COLLATIO
 
 
 def _needed_version(name: str) -> int:
+    if name == "pg2_jsonb_set" or not name.startswith(POSTGRESQL_PREFIXES):
+        return EVERYDAY_FUNCTIONS_SINCE
     return next((since for start, since in _SINCE.items() if name.startswith(start)), POSTGRESQL_FUNCTIONS_SINCE)
+
+
+def _our_names(node: Node, connection: Connection, sql: str) -> set[str]:
+    """Return our functions and collations that a write uses.
+
+    The schema counts too: an old migration may have created a trigger or a view that calls an everyday function.
+    """
+    state = connection.generation, connection.pragma("schema_version")
+    if (known := _everyday.get(node)) is None or known[0] != state:
+        names = connection.registry.everyday
+        known = _everyday[node] = state, names, schema_uses(connection, frozenset(map(function, names))).writing
+    _, everyday, by_table = known
+    if not any(map(sql.lower().__contains__, (*POSTGRESQL_PREFIXES, *everyday, *by_table))):
+        return set()
+    text = scan(sql)
+    tables = () if traits(sql).verb == "DROP" else by_table.keys() & text.words
+    called = {name for name in everyday if function(name) in text.names.union(*map(by_table.__getitem__, tables))}
+    return called | {name for name in map(without_kind, text.names) if name.startswith(POSTGRESQL_PREFIXES)}
 
 
 def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> str:
@@ -87,10 +111,12 @@ def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> s
     Raise NotSupportedError if the write uses a function or collation of ours before the cluster's protocol version
     has it. A new cluster begins at the oldest version, so there the write waits until the leader has raised that.
     """
-    if node in _upgraded or not any(map(sql.lower().__contains__, POSTGRESQL_PREFIXES)):
+    if node in _upgraded:
         return sql
-    used = {name for name in map(without_kind, scan(sql).names) if name.startswith(POSTGRESQL_PREFIXES)}
-    if not used:
+    if read_protocol(connection := readers.idle().connection) >= NEWEST:
+        _upgraded.add(node)
+        return sql
+    if not (used := _our_names(node, connection, sql)):
         return sql
     newest = max(sorted(used), key=_needed_version)
     needed, deadline = _needed_version(newest), monotonic() + timeout
@@ -100,13 +126,11 @@ def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> s
             # Without the later functions, the write would change other rows than it should.
             may_fall_back = version >= ROW_LOCKS_SINCE and needed == POSTGRESQL_FUNCTIONS_SINCE
             raise (UpgradeUnfinished if may_fall_back else NotSupportedError)(
-                f'This write calls {newest}(), for "compatibility": "postgresql", and so needs protocol version '
+                f"This write calls {newest}(), one of PostgreSQL's functions, and so needs protocol version "
                 f"{needed}. The cluster uses {version}: {waiting}. Start all members with this release."
             )
         time.sleep(_POLL_SECONDS)
-    if version >= NEWEST:
-        _upgraded.add(node)
-    elif version < QUICK_REGEX_SINCE and "pg2_regex" in used:
+    if version < QUICK_REGEX_SINCE and "pg2_regex" in used:
         return renamed(sql, {"pg2_regex": "pg1_regex"})
     return sql
 

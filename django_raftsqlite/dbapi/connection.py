@@ -331,6 +331,10 @@ class Connection:
         with self.lock:
             self._executor.functions.create(name, narg, code, register)
 
+    def _is_projects_function(self, name: str) -> bool:
+        with self.lock:
+            return self._executor.functions.is_projects(name)
+
     def enable_load_extension(self, enabled: bool, /) -> None:
         """Allow or forbid :meth:`load_extension`. Loading is forbidden by default."""
         self.check()

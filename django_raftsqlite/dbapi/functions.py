@@ -61,6 +61,10 @@ class Functions:
         """Whether this Connection may have a function, collation or module that other connections lack."""
         return bool(self._local or self._impure)
 
+    def is_projects(self, name: str) -> bool:
+        """Return whether the project or an extension has registered a function of this lower-case name."""
+        return function(name) in self._local or name in self._registry.foreign
+
     # ---- registering
 
     def create(self, name: str, narg: int, code: object, register: Callable[[FunctionRegistry], None]) -> None:

@@ -116,7 +116,7 @@ def _converted(exc: Exception) -> StatementError:
     function = user_function(exc)
     if (
         function is not None
-        and function.startswith(POSTGRESQL_PREFIXES)
+        and (function.startswith(POSTGRESQL_PREFIXES) or _is_ours(exc.__traceback__))
         and isinstance(exc, Error)
         and type(exc) in POSTGRESQL_CODES
     ):
@@ -137,6 +137,7 @@ def _converted(exc: Exception) -> StatementError:
 
 POSTGRESQL_PREFIXES = ("pg1_", "pg2_")
 """The beginnings of the names of the SQL functions that compute PostgreSQL's answers."""
+POSTGRESQL_MODULES = "django_raftsqlite.postgresql.functions."
 POSTGRESQL_CODES: dict[type[Error], int] = {
     error: apsw.SQLITE_ERROR | number << 8
     for number, error in enumerate((DataError, NotSupportedError, ProgrammingError), start=200)
@@ -170,9 +171,11 @@ def user_function(exc: BaseException) -> str | None:
 
 def _unnamed(traceback: TracebackType) -> str:
     """Describe a window function or a collation, whose name APSW omits. Its module shows whether it is ours."""
-    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(traceback))
-    ours = any(each.startswith("django_raftsqlite.postgresql.") for each in modules)
-    return "pg1_*" if ours else "window function or collation"
+    return "pg1_*" if _is_ours(traceback) else "window function or collation"
+
+
+def _is_ours(traceback: TracebackType | None) -> bool:
+    return any(frame.f_globals.get("__name__", "").startswith(POSTGRESQL_MODULES) for frame, _ in walk_tb(traceback))
 
 
 _FRAME = re.compile(r"user-defined-(?:scalar|aggregate(?:-step|-final)?)-(.+)|window-function-|Collation_callback")

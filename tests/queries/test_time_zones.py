@@ -139,7 +139,10 @@ def test_a_migration_refuses_by_name_what_would_fail_each_write(databases: Any, 
         is_index = isinstance(part, models.Index)
         whole = {"fields": fields, "options": {"indexes" if is_index else "constraints": [part]}}
         later = (migrations.AddIndex if is_index else migrations.AddConstraint)("Person", part)
-    for operations in ([migrations.CreateModel("Person", **whole)], [migrations.CreateModel("Person", fields), later]):
+    for operations in (
+        [migrations.CreateModel("Person", **whole)],
+        [migrations.CreateModel("Person", fields), later],
+    ):
         migration = migrations.Migration("name", "people")
         migration.operations = operations
         refusal = pytest.raises(NotSupportedError, match="timely of people_person uses the present time")
@@ -148,7 +151,9 @@ def test_a_migration_refuses_by_name_what_would_fail_each_write(databases: Any, 
 
 
 def test_a_text_is_not_taken_for_the_clock(databases: Any) -> None:
-    model = model_with("Call", {"when": models.TextField()}, models.Index("when", condition=Q(when="now()"), name="i"))
+    model = model_with(
+        "Call", {"when": models.TextField()}, models.Index("when", condition=Q(when="now()"), name="i")
+    )
     assert databases.same(lambda: model.objects.create(when="now()").when, model).value == "now()"
 
 
@@ -168,7 +173,9 @@ def test_old_migrations_pass_once_the_model_has_lost_such_a_constraint(tmp_path:
     assert "timely of shop_person" in project.shell(f"try: {migrate}\nexcept Exception as error: print(error)")
     source = tmp_path / "shop/models.py"
     source.write_text(source.read_text().partition("    class Meta")[0])
-    assert "saved 1" in project.shell(f"{migrate}; print('saved', Person.objects.create(born='2000-01-01 00:00Z').pk)")
+    assert "saved 1" in project.shell(
+        f"{migrate}; print('saved', Person.objects.create(born='2000-01-01 00:00Z').pk)"
+    )
 
 
 # ---- fixed offsets

@@ -62,6 +62,14 @@ def template_of(node: Any) -> str | None:
         return None
 
 
+def plain_call(node: Any) -> str:
+    """Return the lower-case name of the function that a Func calls with just its arguments, or else ""."""
+    if not isinstance(node, models.Func):
+        return ""
+    name, _, rest = "".join((template_of(node) or "").split()).partition("(")
+    return name.lower() if rest == ",".join(f"_{n}" for n in range(len(node.source_expressions))) + ")" else ""
+
+
 @lru_cache(maxsize=1024)
 def _parsed(template: str) -> tuple[str, ast.expr] | None:
     text = _TO_NUMERIC.sub(r", \1", " ".join(template.lower().split()))

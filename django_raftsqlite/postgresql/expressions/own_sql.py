@@ -13,7 +13,7 @@ from django.db.models.expressions import RawSQL
 from ...sqlite.text import masked
 from ..containers import field_of, is_container
 from ..translations import Sql
-from . import formulas, types
+from . import everyday, formulas, types
 from .sql import ordinary, refusal
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
@@ -21,6 +21,8 @@ logger = logging.getLogger("django_raftsqlite.postgresql")
 
 def translation(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of a node that writes its own, or None if the node's SQL is sent as it is."""
+    if (found := everyday.translation(node, compiler)) is not None:
+        return found
     if isinstance(node, models.Func):
         if (formula := types.formula_of(node)) is not None:
             return ordinary(formula, compiler)

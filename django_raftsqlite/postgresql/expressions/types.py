@@ -84,9 +84,24 @@ def type_of_field(field: Any) -> Type:
 def declared_field(node: Any) -> Any:
     """Return a node's ``output_field``, or None if Django cannot infer one."""
     try:
-        return node.output_field
+        field = node.output_field
     except (AttributeError, FieldError):
-        return None
+        field = None
+    name = node.extra.get("function", node.function) if isinstance(node, models.Func) else None
+    if name and (result := _RESULTS.get(name.lower())):
+        # Django infers that `cardinality("tags")` is an array.
+        is_inferred = field is None or any(field is declared_field(each) for each in node.source_expressions)
+        return result if is_inferred and formulas.plain_call(node) else field
+    return field
+
+
+_RESULTS: Final[dict[str, Any]] = {
+    **dict.fromkeys(("char_length", "levenshtein", "strpos", "jsonb_array_length"), models.IntegerField()),
+    **dict.fromkeys(("array_length", "array_position", "cardinality"), models.IntegerField()),
+    **dict.fromkeys(("array_to_string", "jsonb_typeof"), models.TextField()),
+    **dict.fromkeys(("date_trunc", "now"), models.DateTimeField()),
+    "date_part": models.FloatField(),
+}
 
 
 def type_of(node: Any) -> Type:

@@ -11,6 +11,7 @@ both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exc
 - ``casts`` converts from and to text, and ``regex`` and ``quick_regex`` translate regular expressions.
 - ``search``, ``trigrams`` and ``unaccent`` serve ``django.contrib.postgres``, and share ``words``.
 - ``collation`` computes the keys by which text sorts under a locale.
+- ``everyday`` has those that keep PostgreSQL's names. A project may replace them, so they are registered apart.
 - ``unicode`` reads the frozen tables in ``data``.
 """
 

@@ -118,12 +118,13 @@ def _parse_literal(text: str) -> list[Any]:
     raise DataError(f"malformed array literal: {text[:60]}")
 
 
-def _shape(value: Any, depth: int = 0) -> tuple[int, ...]:
+def shape_of(value: Any, depth: int = 0) -> tuple[int, ...]:
+    """Return the sizes of nested lists. Raise DataError if they are no array."""
     if not isinstance(value, list | tuple):
         return ()
     if depth == MAX_DIMENSIONS:
         raise DataError(f"the number of array dimensions exceeds the maximum allowed ({MAX_DIMENSIONS})")
-    shapes = {_shape(each, depth + 1) for each in value}
+    shapes = {shape_of(each, depth + 1) for each in value}
     if len(shapes) > 1:
         raise DataError("multidimensional arrays must have sub-arrays with matching dimensions")
     return (len(value), *next(iter(shapes), ()))
@@ -136,9 +137,10 @@ def mapped(function: Callable[[Any], Any], value: Any) -> Any:
     return None if value is None else function(value)
 
 
-def _dump(value: Any) -> str:
+def dump(value: Any) -> str:
+    """Return the stored text of nested lists of stored values."""
     if isinstance(value, list):
-        return "[" + ",".join(map(_dump, value)) + "]"
+        return "[" + ",".join(map(dump, value)) + "]"
     if isinstance(value, str):
         return encode_basestring(value)
     return "null" if value is None else repr(value).replace("inf", "9e999")
@@ -154,7 +156,7 @@ def encode(values: Any, element_type: str) -> str:
         except (ValueError, ArithmeticError, KeyError, TypeError, AttributeError):
             raise DataError(f"invalid input for an array of type {name}: {str(value)[:60]}") from None
 
-    return "[]" if 0 in _shape(values) else _dump(mapped(read, values))
+    return "[]" if 0 in shape_of(values) else dump(mapped(read, values))
 
 
 def decode(text: str) -> list[Any]:
@@ -184,7 +186,7 @@ def stack(text: str | None) -> str | None:
     rows = decode(text or "[]")
     if not all(rows):
         raise DataError("cannot accumulate null or empty arrays")
-    _shape(rows)
+    shape_of(rows)
     return text
 
 
@@ -260,7 +262,7 @@ def overlap(left: str | None, right: str | None) -> bool | None:
 
 def sliced(text: str | None, start: int, end: int | None) -> str | None:
     """`pg1_array_slice(array, start, end)`: return the elements between two positions, which count from 1."""
-    return None if text is None else _dump(decode(text)[max(start - 1, 0) : None if end is None else max(end, 0)])
+    return None if text is None else dump(decode(text)[max(start - 1, 0) : None if end is None else max(end, 0)])
 
 
 def _element_order(value: Any, text_key: Callable[[str], bytes] = str.encode) -> bytes:
@@ -284,7 +286,7 @@ def order(text: str | None, text_key: Callable[[str], bytes] = str.encode) -> by
         return None
     if text[1:2] != "[":
         return b"".join([_element_order(each, text_key) for each in decode(text)]) + b"\0"
-    shape, elements = _shape(decode(text)), (_element_order(each, text_key) for each in flattened(text))
+    shape, elements = shape_of(decode(text)), (_element_order(each, text_key) for each in flattened(text))
     return b"".join([*elements, b"\0", *(n.to_bytes(4) for n in (len(shape), *shape))])
 
 

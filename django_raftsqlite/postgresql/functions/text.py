@@ -12,7 +12,7 @@ from . import unicode
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
-_MAX_CHARACTERS: Final = 250_000_000
+MAX_CHARACTERS: Final = 250_000_000
 """The longest text that a function may build. At four bytes for a character, that is SQLite's limit."""
 
 _GLOB_OF_LIKE: Final = {"%": "*", "_": "?"}
@@ -46,14 +46,14 @@ def _substr(text: str, start: int, length: int | None = None) -> str:
 
 
 def _padding(text: str, length: int, fill: str) -> str:
-    if length > _MAX_CHARACTERS:
+    if length > MAX_CHARACTERS:
         raise DataError("requested length too large")
     missing = max(length - len(text), 0)
     return (fill * (missing // len(fill) + 1))[:missing] if fill else ""
 
 
 def _replace(text: str, old: str, new: str) -> str:
-    if old and text.count(old) * len(new) > _MAX_CHARACTERS:
+    if old and text.count(old) * len(new) > MAX_CHARACTERS:
         raise DataError("requested length too large")
     return text.replace(old, new) if old else text
 

@@ -14,7 +14,7 @@ import apsw
 
 from ...exceptions import OperationalError
 from ..entry import Counts
-from ..errors import POSTGRESQL_PREFIXES
+from ..errors import POSTGRESQL_MODULES, POSTGRESQL_PREFIXES
 from . import clock
 from .extensions import Extension, Library, SetupResult, install
 from .names import Names, registrations, scan, without_kind
@@ -65,8 +65,16 @@ class FunctionRegistry:
         return loaded.union(
             name
             for (name, _), registered in self._names.items()
-            if name not in _OURS and not name.startswith(POSTGRESQL_PREFIXES) and not _is_djangos(registered)
+            if name not in _OURS
+            and not name.startswith(POSTGRESQL_PREFIXES)
+            and not (_is_djangos(registered) or _is_postgresqls(registered))
         )
+
+    @property
+    def everyday(self) -> frozenset[str]:
+        """The names of our functions that have no prefix, such as `split_part`, unless the project has taken them."""
+        ours = (name for (name, _), registered in self._names.items() if _is_postgresqls(registered))
+        return frozenset(name for name in ours if not name.startswith(POSTGRESQL_PREFIXES)) - self.foreign
 
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
@@ -325,6 +333,10 @@ def _log_time(connection: apsw.Connection) -> Callable[[], int]:
 
 def _is_djangos(function: object) -> bool:
     return str(getattr(function, "__module__", "")).startswith("django.db.")
+
+
+def _is_postgresqls(function: object) -> bool:
+    return str(getattr(function, "__module__", "")).startswith(POSTGRESQL_MODULES)
 
 
 def _forget_changes(connection: apsw.Connection) -> None:
