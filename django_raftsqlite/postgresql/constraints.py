@@ -1,4 +1,4 @@
-"""The constraints that SQLite cannot declare: with ``nulls_distinct=False``, deferrable, or using the time.
+"""The unique constraints that SQLite cannot declare: those with ``nulls_distinct=False``, and deferrable ones.
 
 A unique index takes each NULL for another value. So the index of ``nulls_distinct=False`` replaces NULL by a value
 that the column cannot hold, and an upsert names the same expressions.
@@ -12,11 +12,9 @@ from typing import Any
 import django
 from django.db import NotSupportedError
 from django.db.backends.ddl_references import Columns
-from django.db.models import Field, Func, Index, UniqueConstraint
+from django.db.models import Func, UniqueConstraint
 from django.db.models.expressions import ExpressionList
 from django.db.models.indexes import IndexExpression
-
-from .expressions.now import reads_clock
 
 DEFERRABLE_HINT = (
     "Remove deferrable= from the model, and from the migration that adds the constraint. To swap two values, first "
@@ -31,19 +29,6 @@ def deferrable_faults(model: Any, constraints: Iterable[Any]) -> Iterator[str]:
             yield (
                 f"The unique constraint {each.name} of {model._meta.label} is deferrable, which is not supported, "
                 "because SQLite checks uniqueness after each row."
-            )
-
-
-def clock_faults(model: Any, parts: Iterable[Any] | None = None) -> Iterator[str]:
-    """Yield a sentence for each constraint, index or generated column that uses the time. SQLite fails its writes."""
-    meta = model._meta
-    for each in (*meta.constraints, *meta.indexes, *meta.local_fields) if parts is None else parts:
-        if reads_clock([getattr(each, name, None) for name in ("condition", "expression", "expressions")]):
-            kind = "column" if isinstance(each, Field) else "index" if isinstance(each, Index) else "constraint"
-            yield (
-                f"The {kind} {each.name} of {meta.db_table.removeprefix('new__')} uses the present time, which "
-                "SQLite allows only in queries and defaults. Remove it from the model, and run makemigrations. "
-                "A validator can check new values instead."
             )
 
 

@@ -17,7 +17,8 @@ from django.db.migrations.state import ProjectState
 
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
-from .constraints import DEFERRABLE_HINT, clock_faults, deferrable_faults
+from .clock_uses import clock_faults
+from .constraints import DEFERRABLE_HINT, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
 from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions, stored_compatibility
