@@ -8,7 +8,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.postgresql.functions import casts, decimals, numbers, quick_regex, regex, text, times
+from django_raftsqlite.postgresql.functions import casts, decimals, everyday, numbers, quick_regex, regex, text, times
 from django_raftsqlite.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
@@ -36,7 +36,7 @@ AGGREGATES = {
 def registry():
     with closing(apsw.Connection(":memory:")) as connection:
         made = FunctionRegistry(connection)
-        for module in (casts, decimals, numbers, quick_regex, regex, text, times):
+        for module in (casts, decimals, everyday, numbers, quick_regex, regex, text, times):
             module.register(made)
         yield made
 
