@@ -11,7 +11,7 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
 - ``probing`` tells whether some conditions leave only a few rows.
-- ``constraints`` and ``columns`` are parts of the schema editor.
+- ``constraints``, ``clock_uses`` and ``columns`` are parts of the schema editor.
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
 """

@@ -5,12 +5,13 @@ from __future__ import annotations
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from .clock_uses import ClockRefusal
 from .columns import ColumnEditor
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
 from .marker import MARK, stored_compatibility
 
 
-class DatabaseSchemaEditor(ColumnEditor):
+class DatabaseSchemaEditor(ClockRefusal, ColumnEditor):
     """The schema editor that creates every constraint which a model declares."""
 
     keeps_undeclared = True

@@ -104,7 +104,8 @@ class Calls:
         new = choice(
             [Value(choice(DOCUMENTS), JSON), Value(json.dumps(choice(DOCUMENTS))), F("data__a"), Value(None)]
         )
-        data, moment, optional = choice(["data", "data__a", *[Value(choice(DOCUMENTS[5:]), JSON)] * 4]), choice(["at", "day"]), choice([0, 1])
+        data = choice(["data", "data__a", *[Value(choice(DOCUMENTS[5:]), JSON)] * 4])
+        moment, optional = choice(["at", "day"]), choice([0, 1])
         parts = [
             (Value(choice([*UNITS, "dow", "isodow", "doy", "isoyear", "epoch"])), moment),
             (Value(choice([*UNITS[:5], "epoch"])), "hour"),

@@ -94,6 +94,7 @@ def test_the_sql_of_now_follows_a_zones_clocks_without_its_data() -> None:
 
 STAMPED = """
 class Post(models.Model):
+    title = models.TextField()
     made = models.DateTimeField(db_default=models.functions.Now())
 """
 HOURS_OFF = """
