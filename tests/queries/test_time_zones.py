@@ -94,16 +94,19 @@ def test_the_sql_of_now_follows_a_zones_clocks_without_its_data() -> None:
 
 STAMPED = """
 class Post(models.Model):
-    title = models.TextField()
     made = models.DateTimeField(db_default=models.functions.Now())
 """
 HOURS_OFF = """
 from datetime import datetime
-print("off by", round((Post.objects.create().made - datetime.now()).total_seconds() / 3600))
+from django.db import connection
+connection.cursor().execute("INSERT INTO shop_post DEFAULT VALUES")
+print("off by", round((Post.objects.latest("pk").made - datetime.now()).total_seconds() / 3600))
 """
 
 
-@pytest.mark.parametrize("zone", ["'Asia/Shanghai'", "None; import os, time; os.environ['TZ'] = 'X-8'; time.tzset()"])
+@pytest.mark.parametrize(
+    "zone", ["'Asia/Shanghai'", "None; import os, time; os.environ['TZ'] = 'XYZ-8'; time.tzset()"]
+)
 def test_the_command_corrects_a_default_that_gives_utc(tmp_path: Path, zone: str) -> None:
     project, unmigrated = site(tmp_path, STAMPED), 'MIGRATION_MODULES = {"shop": None}'
     manage = "from django.core.management import call_command as manage\n"
