@@ -11,11 +11,13 @@ import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
 from itertools import pairwise, takewhile
+from types import FrameType
 from typing import Any, NamedTuple
 
 import sqlparse
 from django.db import Error
 from django.db.migrations import Migration
+from django.db.models.query import RawModelIterable
 
 from ..sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
 from .advice import OPTION, is_foreign, migration_in
@@ -97,7 +99,7 @@ class Skipper:
 
     def _author(self) -> Migration | None:
         """Return the migration whose own SQL is running, or None if it is the editor's, or no migration's."""
-        frames = [frame for frame, _ in traceback.walk_stack(inspect.currentframe())]
+        frames = _callers()
         inner = list(takewhile(lambda frame: migration_in(frame) is None, frames))
         if any(each.f_locals.get("self") is self._editor and each.f_code.co_name != "execute" for each in inner):
             return None
@@ -131,13 +133,25 @@ class Skipper:
             return False
         if not skipped.of_empty_table:
             with connection.wrap_database_errors:
-                context["cursor"].cursor.execute("SELECT NULL WHERE 0")  # the caller may fetch
+                context["cursor"].cursor.execute(_no_rows())
         return True
 
 
 def listed(connection: Any) -> list[str]:
     """Return the migrations in which an alias skips what SQLite refuses."""
     return list(connection.settings_dict["OPTIONS"].get(OPTION) or ())
+
+
+def _callers() -> list[FrameType]:
+    return [frame for frame, _ in traceback.walk_stack(inspect.currentframe())]
+
+
+def _no_rows() -> str:
+    """Return the query that stands for a skipped one. ``raw()`` demands the columns of its model's primary key."""
+    owners = (frame.f_locals.get("self") for frame in _callers())
+    raw = next((each.queryset for each in owners if type(each) is RawModelIterable), None)
+    columns = [field.column for field in raw.model._meta.pk_fields] if raw is not None else ["skipped"]
+    return f"SELECT {', '.join(f'NULL AS {quoted(column)}' for column in columns)} WHERE 0"
 
 
 def _writes(sql: str) -> list[str]:

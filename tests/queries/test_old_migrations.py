@@ -125,6 +125,17 @@ def test_a_listed_migration_runs_all_that_sqlite_understands_and_names_the_rest(
         assert f"({kind}): {statement}" in message
 
 
+def test_a_skipped_query_returns_no_rows(listed: ProjectState) -> None:
+    def read(apps: Any, _: Any) -> None:
+        logs = apps.get_model("queries", "Log").objects
+        query = "SELECT * FROM queries_log WHERE note::text <> ''"
+        found.extend([sql(query), list(logs.raw(query)), list(logs.extra(where=["note::text <> ''"]))])
+
+    found: list[Any] = []
+    applied(listed, ops.RunPython(read))
+    assert found == [[], [], []]
+
+
 def test_a_listed_migration_still_fails_on_its_data(listed: ProjectState) -> None:
     with pytest.raises(IntegrityError):
         applied(listed, ops.RunSQL("INSERT INTO queries_row (code) VALUES (NULL)"))
