@@ -71,6 +71,9 @@ def test_now_is_the_present_in_queries_writes_and_defaults(databases: Any, zone:
         Token.objects.filter(pk=expired.pk).update(made=Now())
         rows = Token.objects.annotate(now=Now(), age=Now() - F("made"))
         found = [(began <= row.made <= row.now <= timezone.now(), row.age < timedelta(minutes=5)) for row in rows]
+        clocks = [Func(function="NOW"), Func(template="CURRENT_TIMESTAMP"), RawSQL("current_timestamp", ())]
+        assert all(Token.objects.filter(made__lte=each, ends__gt=each).count() == 3 for each in clocks)
+        assert not Token.objects.exclude(day__lte=RawSQL("CURRENT_DATE", ())).exists()
         first = Token.objects.earliest("pk")
         local = first.made.astimezone(ZoneInfo(zone)).replace(tzinfo=None)
         assert datetime.combine(first.day, first.hour) == local

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from django.db import models
 from django.db.models.expressions import RawSQL
+from django.db.models.functions import Now
 
 from ...common.unhooked import UnhookedConnection
 from ...sqlite import forking
@@ -20,23 +21,23 @@ from ..translations import Sql
 from . import casts, formulas
 from .containers import array_operand, container_text
 from .json import document
+from .now import now_sql
 from .sql import argument, by_django, call, fill, ordinary
 from .types import UNKNOWN, type_of, type_of_field
 
 _JSONB_SET: Final = re.compile(r"\bjsonb_set(?=\s*\()", re.IGNORECASE)
+_CLOCKS: Final = {"current_timestamp": "{0}", "current_date": "substr({0}, 1, 10)", "current_time": "substr({0}, 12)"}
 
 
 def translation(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of a node that writes its own, or None if it has no call that needs our help."""
     called = formulas.plain_call(node)
     name = "pg2_jsonb_set" if called == "jsonb_set" else called
-    if name not in SIGNATURES and name != "now":
-        return _with_our_jsonb_set(node, compiler)
+    if name not in SIGNATURES:
+        return _clock(node, compiler) or _with_our_jsonb_set(node, compiler)
     nodes = node.source_expressions
     if _is_the_projects(called, compiler.connection) or (name != called and _has_sqlites_path(nodes[1:2])):
         return None
-    if name == "now":
-        return None if nodes else ordinary(models.functions.Now(), compiler)
     letters = next((each for each in SIGNATURES[name][1].split() if len(each) == len(nodes)), None)
     if letters is None:
         return None  # the function reports it
@@ -70,17 +71,28 @@ def _operand(letter: str, node: Any, compiler: Any, *, array: Any, as_texts: boo
     return ordinary(node, compiler)
 
 
+def _text_of(node: Any) -> str:
+    if isinstance(node, RawSQL):
+        return str(node.sql)
+    return (formulas.template_of(node) or "") if isinstance(node, models.Func) else ""
+
+
+def _clock(node: Any, compiler: Any) -> Sql | None:
+    """Return the SQL of a node that only reads the clock, or None for any other. SQLite's keywords give UTC."""
+    text, connection = _text_of(node).strip().lower(), compiler.connection
+    if text == "now()" and not _is_the_projects("now", connection):
+        return ordinary(Now(), compiler)
+    if text in _CLOCKS and now_sql(connection.timezone_name) != now_sql("UTC"):
+        return fill(_CLOCKS[text], ordinary(Now(), compiler))
+    return None
+
+
 def _with_our_jsonb_set(node: Any, compiler: Any) -> Sql | None:
     """Return the SQL of a template or a RawSQL that calls PostgreSQL's `jsonb_set`, or None for any other."""
-    if isinstance(node, RawSQL):
-        text, values = node.sql, [models.Value(each) for each in node.params]
-    elif isinstance(node, models.Func):
-        text, values = formulas.template_of(node) or "", node.source_expressions
-    else:
+    if not _JSONB_SET.search(text := _text_of(node)):
         return None
-    if not _JSONB_SET.search(text) or "'$" in text or _has_sqlites_path(values):
-        return None
-    if _is_the_projects("jsonb_set", compiler.connection):
+    values = list(map(models.Value, node.params)) if isinstance(node, RawSQL) else node.source_expressions
+    if "'$" in text or _has_sqlites_path(values) or _is_the_projects("jsonb_set", compiler.connection):
         return None
     sql, params = by_django(node, compiler)
     return renamed(sql, {"jsonb_set": "pg2_jsonb_set"}), params
