@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet
 from django.db.models import Aggregate
+from django.db.models.expressions import Col
 from django.db.models.fields.tuple_lookups import TupleIn
 from django.db.models.lookups import Exact, In
 from django.db.models.sql import compiler
@@ -22,6 +23,8 @@ class WithinLimits(compiler.SQLCompiler):
     """The part that all compilers share."""
 
     def compile(self, node: Any) -> Any:
+        if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
+            return node.as_sql(self, self.connection)
         if isinstance(node, TupleIn) and node.rhs_is_direct_value() and len(node.rhs) > _LONGEST_CHAIN:
             return self._among_rows(list(node.lhs), node.rhs)
         # Only the conditions of indexes and constraints have no aliases, and their stored SQL must not change.
