@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 from django.apps import apps
@@ -13,6 +13,7 @@ from django.db import Error, connections, models, router
 from ..configuration import Configuration
 from ..consistency import reads
 from ..postgresql.clock_uses import clock_faults
+from ..postgresql.collation.editor import findings
 from ..postgresql.constraints import DEFERRABLE_HINT, deferrable_faults
 from ..postgresql.expressions.now import FRACTION, now_sql
 from ..postgresql.functions.decimals import STORED_DIGITS
@@ -91,6 +92,9 @@ def _with_outdated_now(connection: Any) -> list[str]:
 
 
 def mismatches(alias: str) -> list[str]:
-    """Return the warnings of :func:`of_database` as texts for a command."""
+    """Return the warning of :func:`of_database` and that about the option "collation", as text for a command."""
     with closing(connections.create_connection(alias)) as connection:
-        return [f"{each.msg} {each.hint}" for each in of_database(connection)]
+        found = [f"{each.msg} {each.hint}" for each in of_database(connection)]
+        with suppress(Error), reads("local"):
+            found = found or list(findings(connection))
+        return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import apps
@@ -16,10 +16,8 @@ from django.db.migrations.operations.base import Operation
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
 
-from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..configuration.setups import POSTGRESQL_OPTIONS
-from ..sqlite.determinism.functions import register
 
 _PACKAGE: Final = "django.contrib.postgres."
 _REFUSED: Final = {
@@ -53,20 +51,13 @@ def _parts(alias: str) -> Iterator[tuple[Any, Any]]:
             yield from ((model, part) for part in (*meta.local_fields, *meta.indexes, *meta.constraints))
 
 
-def _faults(part: Any, configuration: Configuration) -> Iterator[tuple[str, str]]:
+def _faults(part: Any, connection: Any) -> Iterator[tuple[str, str]]:
     """Yield what cannot work in a part of a model or a migration, and a hint."""
+    from ..postgresql.collation.names import meaning_of  # noqa: PLC0415 - other aliases need none of it
+
     yield from ((f"{_PACKAGE[:-1]}'s {name}", _REFUSED[base]) for name, base in _classes(part) if base in _REFUSED)
-    if (collation := getattr(part, "db_collation", None)) and not _has_collation(collation, configuration):
+    if (collation := getattr(part, "db_collation", None)) and not meaning_of(collation, connection):
         yield f"the collation {collation!r}", _COLLATION_HINT
-
-
-def _has_collation(name: str, configuration: Configuration) -> bool:
-    from ..postgresql.expressions.text import BYTEWISE  # noqa: PLC0415 - other aliases need none of it
-
-    with closing(UnhookedConnection(":memory:")) as connection:
-        register(connection, configuration.node.registrars)
-        query = "SELECT 1 FROM pragma_collation_list WHERE name = ? COLLATE NOCASE"
-        return name in BYTEWISE or bool(connection.execute(query, [name]).fetchall())
 
 
 def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -84,7 +75,7 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
                 )
             continue
         for model, part in parts:
-            for what, hint in _faults(part, configuration):
+            for what, hint in _faults(part, connections[alias]):
                 message = f"{model._meta.label}.{part.name} needs {what}, which {alias!r} does not support."
                 yield checks.Error(message, hint=hint, obj=model, id="raftsqlite.E033")
         if names := [f"{model._meta.label}.{part.name}" for model, part in used if _is_empty(model, part, alias)]:
@@ -133,7 +124,7 @@ def of_migrations(connection: Any, configuration: Configuration, *, readable: bo
         (key, fault)
         for key, migration in loader.disk_migrations.items()
         for part in _migrated_parts(migration.operations)
-        for fault in _faults(part, configuration)
+        for fault in _faults(part, connection)
         if router.allow_migrate(connection.alias, key[0])
     ]
     applied: Any = ()

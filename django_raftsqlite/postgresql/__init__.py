@@ -13,5 +13,6 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``probing`` tells whether some conditions leave only a few rows.
 - ``constraints``, ``clock_uses`` and ``columns`` are parts of the schema editor.
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
+- ``collation`` gives text the order of a locale, and builds the indexes for it.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
 """

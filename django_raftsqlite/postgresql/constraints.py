@@ -6,7 +6,7 @@ that the column cannot hold, and an upsert names the same expressions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import django
@@ -46,22 +46,21 @@ def _substitute(field: Any) -> str:
     return "0" if field is not None and field.get_internal_type() == "BinaryField" else "x''"
 
 
-def _term(field: Any, column: str) -> str:
-    if not field.null and not field.generated:
-        return column
-    collation = getattr(field, "db_collation", None)
-    return f"ifnull({column}, {_substitute(field)})" + (f" COLLATE {collation}" if collation else "")
-
-
 class ColumnsWithEqualNulls(Columns):
     """The columns of an index in which NULL equals NULL."""
 
-    def __init__(self, table: str, fields: list[Any], quote_name: Callable[[str], str]) -> None:
-        super().__init__(table, [field.column for field in fields], quote_name)
-        self._fields = fields
+    def __init__(self, table: str, fields: list[Any], connection: Any) -> None:
+        super().__init__(table, [field.column for field in fields], connection.ops.quote_name)
+        self._fields, self._editor = fields, connection.schema_editor()
 
     def __str__(self) -> str:
-        return ", ".join(map(_term, self._fields, map(self.quote_name, self.columns)))
+        return ", ".join(map(self._term, self._fields, map(self.quote_name, self.columns)))
+
+    def _term(self, field: Any, column: str) -> str:
+        if not field.null and not field.generated:
+            return column
+        term, collation = f"ifnull({column}, {_substitute(field)})", getattr(field, "db_collation", None)
+        return f"{term} {self._editor._collate_sql(collation)}" if collation else term
 
 
 def with_equal_nulls(expression: Any) -> Any:
@@ -75,7 +74,7 @@ def with_equal_nulls(expression: Any) -> Any:
     return Func(expression, template=f"ifnull(%(expressions)s, {_substitute(field)})", output_field=field)
 
 
-def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], quote_name: Callable[[str], str]) -> str:
+def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], connection: Any) -> str:
     """Return Django's `ON CONFLICT` clause for these unique columns, with the expressions that their index has."""
     if not (inserted and columns):
         return sql
@@ -84,8 +83,8 @@ def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], quot
         if getattr(each, "nulls_distinct", None) is False and not each.condition:
             fields = [meta.get_field(name) for name in each.fields]
             if {field.column for field in fields} == set(columns):
-                target = ColumnsWithEqualNulls(meta.db_table, fields, quote_name)
-                before, found, after = sql.partition(f"({', '.join(map(quote_name, columns))})")
+                target = ColumnsWithEqualNulls(meta.db_table, fields, connection)
+                before, found, after = sql.partition(f"({', '.join(map(target.quote_name, columns))})")
                 if not found:
                     raise unknown_sql("the columns of ON CONFLICT")
                 return f"{before}({target}){after}"

@@ -9,8 +9,8 @@ from typing import Any
 from django.db.models import Value
 
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
+from .collation.names import meaning_of
 from .containers import is_array, is_container
-from .expressions.text import BYTEWISE
 from .expressions.types import column_field
 from .inverted.catalog import STUB_MARK, stub_condition
 from .inverted.declarations import METHODS, terms_of
@@ -47,7 +47,7 @@ class ContainerSchema(PlainSchemaEditor):
         return super()._iter_column_sql(declared, params, model, field, *others)  # type: ignore[misc]
 
     def _collate_sql(self, collation: str, *others: Any) -> Any:
-        return super()._collate_sql("BINARY" if collation in BYTEWISE else collation, *others)  # type: ignore[misc]
+        return super()._collate_sql(meaning_of(collation, self.connection) or collation, *others)  # type: ignore[misc]
 
     def add_index(self, model: Any, index: Any, concurrently: bool = False) -> None:  # noqa: ARG002 - PostgreSQL's
         super().add_index(model, index)

@@ -90,7 +90,7 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
             return "ON CONFLICT DO NOTHING"
         columns = list(unique_fields)
         sql = super().on_conflict_suffix_sql(fields, on_conflict, update_fields, columns)
-        return with_conflict_target(sql, fields, columns, self.quote_name)
+        return with_conflict_target(sql, fields, columns, self.connection)
 
     def last_executed_query(self, cursor, sql, params):
         if params is not None and not params:

@@ -41,7 +41,7 @@ class DatabaseSchemaEditor(ClockRefusal, ColumnEditor):
         statement = super()._create_unique_sql(model, fields, *args, **kwargs)
         if statement is not None and kwargs.get("nulls_distinct") is False:
             if fields:
-                statement.parts["columns"] = ColumnsWithEqualNulls(model._meta.db_table, fields, self.quote_name)
+                statement.parts["columns"] = ColumnsWithEqualNulls(model._meta.db_table, fields, self.connection)
             else:
                 statement.parts["columns"].expressions = with_equal_nulls(statement.parts["columns"].expressions)
         return statement

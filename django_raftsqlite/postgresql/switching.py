@@ -18,6 +18,7 @@ from django.db.migrations.state import ProjectState
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
 from .clock_uses import clock_faults
+from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
@@ -46,6 +47,7 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     if rewritten:
         faults.append("New values have the former form. Does a process still run with the former setting?")
     faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
+    switch_companions(connection, inform)
     is_on = connection.compatibility == "postgresql"
     if not is_on:
         faults += (

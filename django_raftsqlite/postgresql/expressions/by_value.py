@@ -12,13 +12,25 @@ from django.db.models.fields import json as keys
 from django.db.models.functions import Greatest, Least, NullIf
 from django.db.models.sql.compiler import PositionRef
 
-from ..containers import computed, element_type, field_of, is_array, is_container, is_json, stored_array
+from ..collation.derivation import Collated, default_collation
+from ..containers import (
+    computed,
+    element_field,
+    element_type,
+    field_of,
+    is_array,
+    is_container,
+    is_json,
+    stored_array,
+)
 from ..functions import arrays
 from ..functions import json as jsonb
+from ..functions.collation import CONTAINER_ORDERS, EN_US
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
 from .json import constant, document, is_cheap, joined, located, parameter
 from .sql import NO_COLLATION, Rewritten, call, fill, ordinary, refusal
+from .types import TEXT, type_of_field
 
 _OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
 _MOST_SPELLINGS = 64
@@ -37,7 +49,7 @@ def by_value(node: Any) -> Any:
 
 
 def _order_key(node: Any, compiler: Any) -> Sql:
-    return call(f"{prefix(field_of(node))}_order", ordinary(node, compiler))
+    return call(f"{prefix(field_of(node), compiler)}_order", ordinary(node, compiler))
 
 
 def sortable(node: Any) -> Any:
@@ -45,17 +57,23 @@ def sortable(node: Any) -> Any:
     return Rewritten(node, _order_key, BinaryField()) if is_container(field_of(node)) else node
 
 
-def prefix(field: Any) -> str:
+def prefix(field: Any, compiler: Any) -> str:
     """Return the name of a container's collation, with which the names of its SQL functions begin."""
     if is_array(field) and element_type(field) in {"json", "inet"}:
         raise refusal("the order of arrays of JSON values or IP addresses", "Use one element, as in field__0.")
-    return "pg1_json" if is_json(field) else "pg1_array"
+    element = element_field(field)
+    has_text = is_json(field) or (type_of_field(element) == TEXT and not getattr(element, "db_collation", None))
+    family = EN_US if has_text and default_collation(compiler) == EN_US else "pg1"
+    return f"{family}_json" if is_json(field) else f"{family}_array"
 
 
 def collated(expression: Any, field: Any) -> Any:
     """Return a container with the collation that orders it, for places that need the value as well as its order."""
-    template = f"{{0}} COLLATE {prefix(field)}"
-    return Rewritten(expression, lambda node, compiler: fill(template, ordinary(node, compiler)), TextField())
+
+    def write(node: Any, compiler: Any) -> Sql:
+        return fill(f"{{0}} COLLATE {prefix(field, compiler)}", ordinary(node, compiler))
+
+    return Collated(expression, write, TextField())
 
 
 def with_sources(node: Any, sources: list[Any]) -> Any:
@@ -140,9 +158,11 @@ def _json_among(node: Any, values: list[Any], compiler: Any) -> Sql:
 
 def _sort_key(value: Any, node: Any, compiler: Any) -> Sql:
     field = field_of(node.lhs)
+    name = prefix(field, compiler)
     if hasattr(value, "as_sql"):
-        return fill(f"{prefix(field)}_order({{0}})", _operand(value, node, compiler))
-    key = computed(jsonb.order if is_json(field) else arrays.order, _text_of(value, node, compiler))
+        return call(f"{name}_order", _operand(value, node, compiler))
+    order = CONTAINER_ORDERS.get(name, jsonb.order if is_json(field) else arrays.order)
+    key = computed(order, _text_of(value, node, compiler))
     # A key contains NUL, so profilers such as django-silk could not store it as a parameter's text.
     return parameter(None) if key is None else (f"X'{key.hex()}'", [])
 
@@ -154,6 +174,8 @@ def _inequality(node: Any, compiler: Any) -> Sql | None:
     sign = _OPERATORS[node.lookup_name]
     exact = fill(f"{{0}} {sign} {{1}}", _sort_key(node.lhs, node, compiler), _sort_key(node.rhs, node, compiler))
     text = _text_of(node.rhs, node, compiler) if is_cheap(node.lhs) else None
+    if text is not None and '"' in text and prefix(field, compiler) in CONTAINER_ORDERS:
+        return exact  # SQLite would compare the texts by code points
     if text is not None and is_array(field) and not is_array(field.base_field):
         template = f"CASE WHEN {{0}} ->> 0 != {{1}} ->> 0 THEN {{0}} ->> 0 {sign} {{1}} ->> 0 ELSE {{2}} END"
         return fill(template, ordinary(node.lhs, compiler), parameter(text), exact)

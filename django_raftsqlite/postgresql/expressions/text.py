@@ -122,14 +122,3 @@ def _concatenation(node: Any, compiler: Any) -> Sql:
     copy = node.copy()
     copy.source_expressions = [Rewritten(each, as_text, models.TextField()) for each in node.source_expressions]
     return by_django(copy, compiler)
-
-
-BYTEWISE: Final = frozenset(("C", "POSIX", "C.utf8", "ucs_basic", "default"))
-
-
-@translates(functions.Collate)
-def _collation(node: Any, compiler: Any) -> Sql | None:
-    """Map PostgreSQL's collations that sort by code point to SQLite's."""
-    if node.collation not in BYTEWISE:
-        return None
-    return fill("{0} COLLATE BINARY", argument(node.source_expressions[0], compiler))
