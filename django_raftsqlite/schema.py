@@ -13,7 +13,7 @@ from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
 
 from .migrating.advice import advice_for
-from .migrating.declarations import without_stale
+from .migrating.declarations import require_fields, without_stale
 from .migrating.dropping import drop_references, dropping_columns
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
@@ -154,6 +154,7 @@ class DatabaseSchemaEditor(CompanionEditor):
 
     def add_constraint(self, model, constraint):
         if not InPlace(self).add_constraint(model, constraint):
+            require_fields(model, constraint)
             super().add_constraint(model, constraint)
 
     def remove_constraint(self, model, constraint):

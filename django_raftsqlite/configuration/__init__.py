@@ -27,6 +27,7 @@ from .paths import read_mode, read_name
 from .purposes import holds_cache
 from .security import check_security, read_credentials
 from .sql import (
+    check_skipped_migrations,
     read_collation,
     read_compatibility,
     read_init_commands,
@@ -172,6 +173,7 @@ def _read_own(given: Given) -> Configuration:
     )
     max_staleness = read_seconds(given, "max_staleness")
     compatibility = read_compatibility(given)
+    check_skipped_migrations(given, compatibility)
     default_isolation = "read committed" if compatibility == "postgresql" else "serializable"
     read_committed = read_isolation_level(given, default_isolation) == "read committed"
     level = read_level(given, "current" if compatibility == "postgresql" else "leader" if read_committed else "local")

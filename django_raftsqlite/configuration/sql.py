@@ -53,6 +53,19 @@ def read_collation(given: Given, compatibility: str) -> str | None:
     return None
 
 
+def check_skipped_migrations(given: Given, compatibility: str) -> None:
+    """Report a wrong list of the migrations in which PostgreSQL's SQL is skipped."""
+    value = given.option("skip_postgresql_sql") or ()
+    is_list = isinstance(value, list | tuple | set | frozenset)
+    if not is_list or not all(isinstance(name, str) and name.count(".") == 1 for name in value):
+        hint = 'Write a list of migrations, each with its app, such as ["shop.0007_add_trigger"].'
+    elif value and compatibility != "postgresql":
+        hint = 'It needs OPTIONS["compatibility"] = "postgresql". Add that, or remove the option.'
+    else:
+        return
+    given.problem("E007", "skip_postgresql_sql", f"is {value!r}.", hint)
+
+
 def read_round_decimals(given: Given) -> bool:
     """Return whether a decimal with more digits than SQLite keeps is rounded, and not refused."""
     value = given.option("round_decimals")

@@ -17,7 +17,7 @@ from django.db.models import Model
 def without_stale(model: Any, leaving: Collection[Any] = (), coming: Collection[Any] = ()) -> Iterator[None]:
     """Within the block, hide the model's declarations that need a missing field, or one that is ``leaving``."""
     meta = model._meta
-    known = ({"pk"} | _names([*meta.fields, *meta.many_to_many])) - _names(leaving) | _names(coming)
+    known = _names(meta.fields) - _names(leaving) | _names(coming)
     together = known | (_names(leaving) if coming else set())  # a rebuild renames the fields in unique_together
     before = {name: getattr(meta, name) for name in ("indexes", "constraints", "unique_together")}
     meta.indexes = [each for each in meta.indexes if known.issuperset(_fields_of(each))]
@@ -29,12 +29,21 @@ def without_stale(model: Any, leaving: Collection[Any] = (), coming: Collection[
         vars(meta).update(before)
 
 
+def require_fields(model: Any, declaration: Any) -> None:
+    """Raise FieldDoesNotExist if a new declaration is stale from the start. A rebuild would leave it out."""
+    for name in _fields_of(declaration):
+        model._meta.get_field(name)
+
+
 def _names(fields: Collection[Any]) -> set[str]:
     return {name for field in fields for name in (field.name, field.attname)}
 
 
-def _fields_of(declaration: Any) -> Iterator[str]:
-    for name in (*getattr(declaration, "fields", ()), *getattr(declaration, "include", ())):
-        yield name.removeprefix("-")
-    for expression in (*getattr(declaration, "expressions", ()), getattr(declaration, "condition", None)):
-        yield from (path[0] for path in Model._get_expr_references(expression))  # type: ignore[attr-defined]
+def _fields_of(declaration: Any) -> set[str]:
+    fields, include, expressions = (
+        getattr(declaration, name, None) or () for name in ("fields", "include", "expressions")
+    )
+    found = {name.removeprefix("-") for name in (*fields, *include)}
+    for expression in (*expressions, getattr(declaration, "condition", None)):
+        found |= {path[0] for path in Model._get_expr_references(expression)}  # type: ignore[attr-defined]
+    return found - {"pk"}

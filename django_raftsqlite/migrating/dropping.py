@@ -24,12 +24,12 @@ from .stored import (
     written_columns,
 )
 
-BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" ON "[^"]*" \((.*)\)')
+BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" (?:/\*.*\*/ )?ON "[^"]*" \((.*)\)')
 """The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
 
 _NAME = r'"(?:[^"]|"")+"|`[^`]+`|\[[^\]]+\]|[\w$]+'
 _DROP = rf" *DROP +(?:COLUMN +)?(IF +EXISTS +)?({_NAME})(?: +(CASCADE)| +RESTRICT)? *"
-_ALTER = rf'(?i)ALTER +TABLE +(?:ONLY +)?(?:"?(?:main|public)"?\.)?({_NAME})({_DROP}(?:,{_DROP})*)'
+_ALTER = rf'(?i)ALTER +TABLE +(?:IF +EXISTS +)?(?:ONLY +)?(?:"?(?:main|public)"?\.)?({_NAME})({_DROP}(?:,{_DROP})*)'
 _WITH_FOREIGN_KEYS = """
 SELECT DISTINCT child.name FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND instr(lower(child.sql), ?1) AND key."table" = ?1 COLLATE NOCASE

@@ -106,6 +106,8 @@ class Undeclared:
             return clause.column not in self._columns
         if clause.kind == "FOREIGN":  # the model says what its own columns refer to
             return not self._columns.issuperset(_listed(clause))
+        if clause.kind == "UNIQUE" and clause.name is None:  # how an old Django wrote unique_together
+            return (True, ", ".join(map(quoted, _listed(clause)))) not in self._keys
         return clause.kind != "PRIMARY" and clause.name not in self._declared
 
     def _labels(self, table: Table) -> list[tuple[str, str]]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from django.core.exceptions import FieldDoesNotExist
 from django.db import IntegrityError, OperationalError, ProgrammingError, connection, models
 from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
@@ -135,3 +136,16 @@ def test_declarations_follow_a_renamed_field_and_go_with_a_removed_one(state: Pr
             sql(f"UPDATE queries_row SET {change}")
     applied(state, ops.RemoveField("Row", "text"), ops.RemoveConstraint("Row", "one_code"), WIDEN)
     assert columns_now() == ["added", "id", "note"]
+
+
+def test_a_new_constraint_on_a_missing_field_is_not_left_out(state: ProjectState) -> None:
+    with pytest.raises(FieldDoesNotExist, match="cod"):
+        applied(state, ops.AddConstraint("Row", models.UniqueConstraint(fields=["cod"], name="one_code")))
+
+
+def test_unique_together_in_the_form_of_an_old_django_can_be_removed_after_a_rebuild(state: ProjectState) -> None:
+    sql("DROP TABLE queries_row")
+    sql('CREATE TABLE queries_row (id integer PRIMARY KEY, note, code, log_id, UNIQUE ("code", "note"))')
+    declared = in_state(ops.AlterUniqueTogether("Row", {("code", "note")}))
+    applied(state, declared, REBUILD, ops.AlterUniqueTogether("Row", set()))
+    sql("INSERT INTO queries_row (code, note, log_id) VALUES ('a', 'a', 1), ('a', 'a', 1)")

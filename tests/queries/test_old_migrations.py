@@ -13,6 +13,7 @@ from django.db import migrations as ops
 from django.db.migrations.state import ProjectState
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.configuration import find_problems
 from tests.support.projects import Project
 
 from .databases import Databases, as_default
@@ -153,6 +154,22 @@ def test_no_step_of_a_rebuild_is_skipped(listed: ProjectState) -> None:
     with pytest.raises(OperationalError, match="md9"):
         applied(listed, ops.RunPython(rebuild))
     assert sql("SELECT note FROM queries_log") == [("first",)]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"skip_postgresql_sql": ["shop.0002_trigger"]},
+        {"skip_postgresql_sql": "shop.0002_trigger", "compatibility": "postgresql"},
+        {"skip_postgresql_sql": ["shop.0002_trigger.py"], "compatibility": "postgresql"},
+        {"skip_postgresql_sql": [("shop", "0002_trigger")], "compatibility": "postgresql"},
+    ],
+)
+def test_a_wrong_list_is_a_problem_of_the_settings(tmp_path: Path, options: dict[str, Any]) -> None:
+    (problem,) = find_problems(
+        "default", {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "db", "OPTIONS": options}
+    )
+    assert problem.path.endswith('["skip_postgresql_sql"]')
 
 
 # ---- the trial

@@ -280,3 +280,14 @@ def test_a_dropped_column_takes_its_indexes_and_constraints_along(state, raw: bo
         migrations.AlterField("row", "name", models.TextField(null=True)),
     )
     assert sql("SELECT * FROM place_row") == [(1, "a"), (2, None)]
+
+
+def test_the_manuals_way_to_remove_a_column_keeps_it_through_a_rebuild(state) -> None:
+    released = models.ForeignKey("place.Owner", models.CASCADE, null=True, db_constraint=False)
+    rebuild = migrations.AlterField("row", "name", models.TextField(null=True))
+    state = migrate(state, migrations.AlterField("row", "owner", released), rebuild)
+    sql("INSERT INTO place_row (name) VALUES ('new code')")
+    sql("DELETE FROM place_owner WHERE id = 1")
+    assert sql("SELECT owner_id FROM place_row") == [(1,), (2,), (None,)]
+    migrate(state, migrations.RemoveField("row", "owner"))
+    assert sql("SELECT * FROM place_row") == [(1, "a"), (2, None), (3, "new code")]
