@@ -288,6 +288,6 @@ def test_the_manuals_way_to_remove_a_column_keeps_it_through_a_rebuild(state) ->
     state = migrate(state, migrations.AlterField("row", "owner", released), rebuild)
     sql("INSERT INTO place_row (name) VALUES ('new code')")
     sql("DELETE FROM place_owner WHERE id = 1")
-    assert sql("SELECT owner_id FROM place_row") == [(1,), (2,), (None,)]
+    assert sql("SELECT owner_id FROM place_row ORDER BY id") == [(1,), (2,), (None,)]
     migrate(state, migrations.RemoveField("row", "owner"))
     assert sql("SELECT * FROM place_row") == [(1, "a"), (2, None), (3, "new code")]
