@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain
 from typing import Any
 
 import apsw
@@ -41,6 +40,7 @@ from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
+from .iterating.unwritten import read_from_file
 from .literals import MAX_PARAMETERS, with_literals
 from .read_committed import LockingTransaction, ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
@@ -228,16 +228,36 @@ class Executor:
                 self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
             if plain and isinstance(transaction, ReadCommittedTransaction) and transaction.may_move(sql):
                 return self._read_movable(transaction, sql, parameters, classified)
+            if self._is_long_read(transaction) and (
+                answer := self._read_long(transaction, sql, parameters, classified)
+            ):
+                return answer
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
         if transaction.takes_locks and transaction.reader is None:
             return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
+    def _is_long_read(self, transaction: Transaction) -> bool:
+        """Return whether the statement belongs to an ``iterator()`` that precedes the transaction's first write."""
+        return self._readers.chunked and not transaction.has_written
+
+    def _read_long(
+        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+    ) -> Answer | None:
+        if classified.for_update or classified.counting or self._readers.current().private:
+            return None
+        adapted = self._adapted(sql, parameters)
+
+        def select(reader: Reader) -> Answer:
+            return self.functions.select(reader, sql, adapted, transaction.record(sql, adapted, None))
+
+        return read_from_file(transaction, self._node, self._readers, select)
+
     def _read_movable(
         self, transaction: ReadCommittedTransaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer:
         """Run a SELECT on scratch, or on a reader if it keeps writers waiting or the turn has already ended."""
-        if not transaction.reads_aside:
+        if not (transaction.reads_aside or self._is_long_read(transaction)):
             with suppress(SlowRead):
                 return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False, movable=True))
         adapted = self._adapted(sql, parameters)
@@ -245,8 +265,7 @@ class Executor:
             transaction.step_aside(Urgency.IF_SAFE)
             if transaction.reads_aside:
                 answer = self._read_alone(self._readers.current(), sql, parameters, classified)
-                if answer.stream is not None:  # No snapshot may stay open while the transaction writes.
-                    answer = Answer(answer.columns, [*chain.from_iterable(answer.stream)])
+                self._readers.drain()  # No snapshot may stay open while the transaction writes.
                 if transaction.still_has_locks(self._readers.idle().connection):
                     return answer
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))

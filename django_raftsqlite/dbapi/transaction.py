@@ -87,8 +87,8 @@ class Transaction(ABC):
     COMMIT sends, and never a write that was rolled back. ``lost`` is the failure that led to the state LOST.
     ``committed`` is true if the transaction has committed a change, and ``defines`` if it has run a schema change.
 
-    The node may end a snapshot that is too old. The next read then fails, a write rebases the transaction, and COMMIT
-    ends the transaction normally.
+    The node may end a snapshot that is too old. The next read or write then rebases the transaction, and COMMIT ends
+    the transaction normally.
 
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``allowance``
     limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
@@ -166,6 +166,11 @@ class Transaction(ABC):
             return State.STEPPED_ASIDE if self.session is self._ended_session else State.HAS_TURN
         return State.EMPTY if self.reader is None else State.SNAPSHOT
 
+    @property
+    def has_written(self) -> bool:
+        """Whether COMMIT would change the database."""
+        return any(step.undone and step.sent for step in self._net)
+
     def _moment(self) -> tuple[int, int]:
         """Return the current time in milliseconds and a random seed, which make the next statement repeatable.
 
@@ -220,27 +225,27 @@ class Transaction(ABC):
     def open_snapshot(self, reader: Reader) -> None:
         """Open a snapshot of this node's newest state, on a reader without open statements.
 
-        Raise TransactionConflict if the node has ended the transaction's earlier snapshot for being too old.
+        Raise TransactionConflict if the node has ended an earlier snapshot, and a result has changed since.
         """
-        if self._snapshot_lost is not None:
-            conflict = TransactionConflict(
-                f"the transaction was rolled back: {self._snapshot_lost}; it can be retried as a whole"
-            )
-            self._lose(conflict)
-            raise conflict
         reader.reads("a transaction that has not written")
         reader.connection.execute("BEGIN")
         # Count the snapshot like a half-read SELECT, so that statements outside the transaction use another reader.
         reader.open += 1
         self.reader = reader
         self._readers.holds(self)
-        self.base = read_base(reader.connection)
-        self._lineage = self.base.lineage
+        base, why = read_base(reader.connection), self._snapshot_lost
+        try:
+            if why is not None and not (base.lineage == self._lineage and self._script.holds_on(reader.connection)):
+                raise TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
+        except BaseException as error:
+            self._lose(error)
+            raise
+        self.base, self._lineage = base, base.lineage
 
     def give_up(self, why: str) -> None:
         """Release the transaction's snapshot, which is too old and prevents a reset of the WAL.
 
-        The next read that needs the snapshot fails with the reason ``why``.
+        The next read opens a new snapshot, and fails with the reason ``why`` if an earlier result has changed.
         """
         self._snapshot_lost = why
         self._close_snapshot(undo=True)
@@ -596,7 +601,7 @@ class Transaction(ABC):
         self._latest = "COMMIT"
         if not self._allowance.autocommit:  # the COMMIT of an autocommit write is part of that statement
             self.deadline.restart()
-        changed = any(step.undone and step.sent for step in self._net)
+        changed = self.has_written
         try:
             if changed or not self._saw_the_newest():
                 self._commit()
