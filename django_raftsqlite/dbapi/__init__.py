@@ -5,10 +5,11 @@
 - ``reading.py``: runs reads on this node's file, and streams long results.
 - ``iterating/``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
-- ``transaction.py``: a transaction from BEGIN to COMMIT, with its modes and a drawing of its states.
+- ``transaction.py``: a transaction from BEGIN to COMMIT, with a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
 - ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
 - ``read_committed.py``: transactions that lock their rows. ``row_claim.py`` renews the locks, and waits for others.
+- ``settling/``: makes a pause so cheap that even a busy read committed transaction can step aside.
 - ``pinning.py``: rewrites an INSERT so that a rebase returns the same ids.
 - ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
 - ``capabilities.py``: refuses writes that another member would compute differently.
@@ -16,7 +17,7 @@
 - ``types.py``: adapters for parameters, and converters for results.
 - ``literals.py``: inlines parameters when a statement has more than SQLite accepts.
 - ``errors.py``: converts the errors of SQLite and APSW to PEP 249's exceptions.
-- ``waiting/``: the wait for other writers beyond the timeout, and the warning about its cause.
+- ``waiting/``: each mode's policy, each statement's deadline, and the warning about long waits.
 - ``slow.py``: the log of slow statements.
 - ``dump.py``: the implementation of ``iterdump()`` and ``backup()``.
 """

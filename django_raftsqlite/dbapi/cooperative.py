@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
@@ -18,12 +19,13 @@ from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import PUBLISH, Holder, merged
+from ..sqlite.replay.row_locks import Held, Holder, Segments, merged, publication
 from ..sqlite.text import shortened
 from .freshness import expire_barriers
 from .pinning import Pins, reservation
 from .reading import Readers
 from .row_claim import RETRY_SECONDS, RowClaim, still_locked
+from .script import Step
 from .transaction import State, Transaction
 from .waiting.deadline import Deadline
 
@@ -34,6 +36,25 @@ BRIEF_SECONDS = 0.025
 
 Such code pauses only when the processors are busy, and stepping aside would then add to their work.
 """
+TOO_LARGE = "its statements or rows exceed 64 MiB"
+
+
+@dataclass(slots=True)
+class Pause:
+    """All that the end of a turn needs, computed while the transaction can still keep the turn.
+
+    - ``pins`` has the ids to reserve. Unless it is complete, the transaction may be unable to continue.
+    - ``held``, ``segments`` and ``work`` go into the record of row locks.
+    - ``checks`` run on the state without the transaction, and the script then expects their results.
+    - ``rewrite`` changes the script after all that has succeeded.
+    """
+
+    pins: Pins
+    held: Held
+    segments: Segments = field(default_factory=dict)
+    work: int = 0
+    checks: Sequence[Step] = ()
+    rewrite: Callable[[], object] = lambda: None
 
 
 class CooperativeTransaction(Transaction):
@@ -66,7 +87,8 @@ class CooperativeTransaction(Transaction):
     ) -> None:
         super().__init__(node, readers, deadline, **options)
         steps_aside = self.policy.steps_aside
-        pause = {StepsAside.SOON: FIRST_PAUSE_SECONDS, StepsAside.LATE: node.config.lease_timeout}.get(steps_aside)
+        late = node.config.lease_timeout if steps_aside is StepsAside.LATE else None
+        pause = FIRST_PAUSE_SECONDS if steps_aside >= StepsAside.SOON else late
         patience = deadline.limits.turn - deadline.limits.cluster
         self._allowance = self._allowance._replace(steps_aside=steps_aside, pause=pause or inf, patience=patience)
         self._patient = patient
@@ -78,7 +100,7 @@ class CooperativeTransaction(Transaction):
 
     @property
     def _steps_aside_soon(self) -> bool:
-        return self._allowance.steps_aside is StepsAside.SOON
+        return self._allowance.steps_aside >= StepsAside.SOON
 
     def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
         if self.session is None:
@@ -92,7 +114,7 @@ class CooperativeTransaction(Transaction):
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self.step_aside, at_once=self.policy.steps_aside is StepsAside.SOON)
+        watcher.watch(self._id, self.step_aside, at_once=self.policy.steps_aside >= StepsAside.SOON)
         exclusive = self.policy.exclusive and self._patient
         author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
         self._thread = author.thread, f"{threading.get_ident():016x}"
@@ -147,101 +169,129 @@ class CooperativeTransaction(Transaction):
             session.allow(self._allowance)
             return
         self._node.watcher.brief.discard(self._caller)
-        pins = self._pins() if urgency is Urgency.NOW or self._can_return() else None
-        if pins is not None and (urgency is Urgency.NOW or pins.complete):
-            self._end_turn(session, pins)
-        elif self.policy.steps_aside is StepsAside.SOON or self.takes_locks:
+        why = "" if urgency is Urgency.NOW else self._why_not_repeatable()
+        if not why:
+            pause = self._plan_pause(session, ())
+            if not (pause.pins.complete or urgency is Urgency.NOW):
+                why = TOO_LARGE if self.takes_locks else "the ids of its new rows cannot be reserved"
+            elif self._start_claim(pause):
+                self._end_turn(session, pause)
+                return
+            else:
+                session.allow(self._allowance)  # the host asks again
+                return
+        self._stays_because = why
+        if self.policy.steps_aside >= StepsAside.SOON or self.takes_locks:
             self.lock()
         else:
             self._allow(self._allowance.staying())
 
-    def _can_return(self) -> bool:
-        """Return whether the transaction can expect to continue after other writers have passed."""
-        return self._script.repeatable and not self.defines and not self._must_stay()
+    def _why_not_repeatable(self) -> str:
+        """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
+        if self.defines:
+            return "it has changed the schema"
+        if not self._script.repeatable:
+            return f"{TOO_LARGE}, or it has used a table or function of one connection"
+        return "it runs in a test case" if self._must_stay() else ""
 
-    def _pins(self) -> Pins:
-        return self.new_rows.pins()
-
-    def _locks(self) -> list[RowLock] | None:
-        """Return the row locks to publish, or None if the transaction takes no locks."""
-        return None
+    def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
+        """Prepare the end of the turn. ``granted`` holds the locks of a statement that must wait for another."""
+        # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
+        return Pause(self.new_rows.pins() if session.base == self._script_base else Pins(), merged(granted))
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if monotonic() >= (deadline := self.deadline.for_rows()):
             raise still_locked(blocked.by)
         with suppress(LeaseLost, HostLost):
             session.step_aside()
-            # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
-            if self._end_turn(session, self._pins() if session.base == self._script_base else Pins(), blocked):
+            pause = self._plan_pause(session, blocked.granted)
+            if not self._start_claim(pause, waits=True):
+                session.rollback()
+            elif self._end_turn(session, pause, blocked.wanted):
                 assert self._claim is not None
                 self._claim.wait(blocked, deadline, self._timeout)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)
 
-    def _end_turn(self, session: WriteSession, pins: Pins, blocked: RowLocked | None = None) -> bool:
+    def _start_claim(self, pause: Pause, *, waits: bool = False) -> bool:
+        """Begin to renew the record of row locks, if the pause needs one. Return False if no thread is available."""
+        if self._claim is None and (pause.held or pause.segments or waits):
+            try:
+                self._claim = RowClaim(self._node, self._id)
+            except RuntimeError as error:
+                log_shortage("a row lock", error)
+                return False
+        return True
+
+    def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
         """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
         self._ended_session = session
         if self._steps_aside_soon:
             self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
-            writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
-            locks, holder = self._locks(), None
-            if locks or blocked or self._claim:
-                holder = self._holder(session, locks or [], blocked)
-                writes.append((PUBLISH, (self._id, holder.encoded())))
-                try:
-                    self._claim = self._claim or RowClaim(self._node, self._id)
-                except RuntimeError as error:
-                    log_shortage("a row lock", error)
-                    return False
+            writes = [each for table, highest in pause.pins.highest().items() for each in reservation(table, highest)]
+            holder = None if self._claim is None else self._holder(session, pause, wanted)
+            if holder is not None:
+                writes += publication(self._id, holder, self._published)
             # A transaction that takes locks forgets its reads next, so even an empty COMMIT must confirm their base.
-            if (writes or locks is not None) and not self._commit_instead(session, writes):
+            if (writes or self.takes_locks) and not self._commit_instead(session, pause.checks, writes):
                 return False
         finally:
             session.rollback()
         self._published = holder
-        self._pin(pins)
+        pause.pins.rewrite()
+        pause.rewrite()
         return True
 
-    def _pin(self, pins: Pins) -> None:
-        """Rewrite the script, now that the ids are reserved and the locks are published."""
-        pins.rewrite()
-
-    def _holder(self, session: WriteSession, locks: list[RowLock], blocked: RowLocked | None) -> Holder:
+    def _holder(self, session: WriteSession, pause: Pause, wanted: RowLock | None) -> Holder:
         return Holder(
-            merged(locks + (blocked.granted if blocked else [])),
-            blocked.wanted if blocked else None,
+            pause.held,
+            wanted,
             session.base.version,
             self._node.config.address,
             os.getpid(),
             *self._thread,
             time.time() - (monotonic() - self._began),
             shortened(self._latest),
+            pause.work,
+            pause.segments,
         )
 
-    def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
+    def _commit_instead(
+        self, session: WriteSession, checks: Sequence[Step], writes: Sequence[tuple[str, Parameters]]
+    ) -> bool:
         """Undo the transaction on scratch, and commit ``writes`` on the same base. Return whether that is certain."""
+        # The writes expect no result, since the records that they replace may expire without a change of the base.
         statements = [Statement(*each, *self._moment()) for each in writes]
         claim = None if self._claim is None else RowClaimChange(self._id, keep=True)
+
+        def commit() -> None:
+            outcomes = session.repeat([*(check.statement for check in checks), *statements])
+            for outcome in outcomes:
+                if isinstance(outcome, StatementError):
+                    raise outcome
+            for check, outcome in zip(checks, outcomes, strict=False):
+                assert isinstance(outcome, Result)
+                check.statement = check.statement._replace(expect=result_digest(0, outcome))
+            session.commit(statements, timeout=self._timeout, row_claim=claim)
+
+        try:
+            return self._on_same_base(session, commit)
+        except (StatementError, CommitOutcomeUnknown):  # the application's own COMMIT was not sent
+            return False
+
+    def _on_same_base(self, session: WriteSession, action: Callable[[], object]) -> bool:
+        """Undo the transaction on scratch, and call ``action``. Return False if the session's base has changed."""
         base, deadline = session.base, monotonic() + self._timeout
         while True:
             try:
                 session.resume()
                 if session.base != base:
                     return False  # Another transaction may have used the same ids or rows.
-                results = [result for result in session.repeat(statements) if isinstance(result, Result)]
-                if len(results) < len(statements):
-                    return False
-                expected = [
-                    statement._replace(expect=result_digest(0, result))
-                    for statement, result in zip(statements, results, strict=True)
-                ]
-                session.commit(expected, timeout=self._timeout, row_claim=claim)
+                action()
             except Moved:
                 if monotonic() >= deadline:
                     return False
-            except (StatementError, CommitOutcomeUnknown):  # the application's own COMMIT was not sent
-                return False
             else:
                 return True

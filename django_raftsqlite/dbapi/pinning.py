@@ -31,6 +31,7 @@ class _NewRows:
     step: Step
     seen: bool
     reserved: bool = False
+    needs_no_pin: bool = False
 
     @property
     def known(self) -> bool:
@@ -63,6 +64,7 @@ class NewRows:
 
     def __init__(self) -> None:
         self._all: list[_NewRows] = []
+        self._pending: list[_NewRows] = []  # those that a pause may still have to pin
         self._unseen: dict[tuple[str, str], list[_NewRows]] = {}  # by table and column, in the order of the ids
         self._mentioned: dict[str, int] = {}  # by table: the length of _all when a result last depended on its ids
 
@@ -75,6 +77,7 @@ class NewRows:
         step.ids.append(ids)
         key = ids.table, folded(ids.column)
         self._all.append(rows := _NewRows(step, seen=bool(result.rows) and _mentions(sql, *key)))
+        self._pending.append(rows)
         if not rows.seen:
             unseen = self._unseen.setdefault(key, [])
             unseen[_place(unseen, ids.first) :] = [rows]  # those with higher ids were undone
@@ -90,24 +93,31 @@ class NewRows:
                     if (place := _place(unseen, number)) < len(unseen) and unseen[place].step.ids[-1].first <= number:
                         unseen[place].seen = True
 
-    def pins(self, *, locked: bool = False) -> Pins:
+    def pins(self, *, locked: bool = False, settles: bool = False) -> Pins:
         """Return the INSERTs whose ids must be reserved before other writers pass.
 
         If the new rows are ``locked``, all ids stay as they are. Where they cannot be reserved, the table's counter
-        is left alone, so that the next INSERT of another writer gets a locked id and waits.
+        is left alone, so that the next INSERT of another writer gets a locked id and waits. If the transaction
+        ``settles``, the pinned form in a step's footprint will replace its SQL.
         """
         inserts, unpinned = [], set()
         parse = lru_cache(maxsize=16)(_parse)  # an import repeats a few texts, which may be too long to keep
-        for rows in self._all:
+        self._pending = [rows for rows in self._pending if not (rows.reserved or rows.needs_no_pin)]
+        for rows in self._pending:
             step, ids = rows.step, rows.step.ids[-1]
-            try:
-                if not rows.reserved and (locked or rows.known) and (sql := pin(step.statement, ids, parse)):
-                    inserts.append((rows, sql))
-            except CannotPin:
-                if step.pinned is not None and ids.reservable:
-                    inserts.append((rows, step.statement.sql))
-                else:
+            sql = None
+            if settles and (step.footprint.quick or step.footprint.pinned):
+                sql = step.statement.sql if ids.reservable and _is_automatic(step, parse) else None
+            elif not (locked or rows.known):
+                continue
+            else:
+                try:
+                    sql = pin(step.statement, ids, parse)
+                except CannotPin:
                     unpinned.add(ids.table)
+                    continue
+            rows.needs_no_pin = sql is None
+            inserts += [(rows, sql)] if sql else []
         return Pins([each for each in inserts if each[0].step.ids[-1].table not in unpinned], locked or not unpinned)
 
     def given(self) -> dict[NewIds, bool]:
@@ -136,9 +146,14 @@ def _words(sql: str) -> frozenset[str]:
     return frozenset(folded(token.name) for token in tokens(sql))
 
 
-def _is_automatic(step: Step) -> bool:
+def _is_automatic(step: Step, parse: _Parse | None = None) -> bool:
+    """Return whether SQLite has chosen the ids of an INSERT. Mostly its list of columns is enough to tell."""
+    sql, ids = step.statement.sql, step.ids[-1]
+    head = sql[: sql.find(")", 0, MAX_CACHED_LENGTH) + 1]
+    if head and _words(head).isdisjoint((folded(ids.column), "values", *_ROWID_NAMES)):
+        return True
     try:
-        return pin(step.statement, step.ids[-1]) is not None
+        return pin(step.statement, ids, parse) is not None
     except CannotPin:
         return True
 
@@ -151,9 +166,10 @@ class _Value(NamedTuple):
     parameters_before: int
 
 
-def pin(
-    statement: Statement, ids: NewIds, parse: Callable[[str, frozenset[str]], list[list[_Value]]] | None = None
-) -> str | None:
+_Parse = Callable[[str, frozenset[str]], list[list[_Value]]]
+
+
+def pin(statement: Statement, ids: NewIds, parse: _Parse | None = None) -> str | None:
     """Return the SQL of an INSERT with its ``ids`` written into it, or None if the INSERT already names its ids.
 
     Each row of VALUES uses up one id, even if it is ignored or updates another row. Raise CannotPin for other forms

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from random import Random
 
 from ..exceptions import TransactionConflict
 from ..node.api import WriteSession
 from ..sqlite.determinism.connections import Connection
-from ..sqlite.entry import NewIds, Pinned, Result, Row, RowLock, Statement, result_digest
+from ..sqlite.entry import Footprint, NewIds, Result, Row, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
 from ..sqlite.replay.execution import RowHash, hashing, run
 from ..sqlite.sql.classify import markers
@@ -27,6 +27,7 @@ KEPT_READS = 1000
 
 _TOGETHER = 100
 _OVERHEAD = 500
+_NO_FOOTPRINT = Footprint()
 
 
 class Read:
@@ -113,7 +114,7 @@ class Step:
     - ``inserted`` is the inserted rowid. ``ids`` holds the ids of the new rows, for each run that gave other ones.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for ``defer_foreign_keys`` and the like.
     - ``sent`` says whether COMMIT sends the statement.
-    - ``locks``, ``digest`` and ``pinned`` are the statement's footprint, in a transaction that takes row locks.
+    - ``footprint`` is empty unless the transaction takes row locks.
     """
 
     statement: Statement
@@ -121,21 +122,28 @@ class Step:
     ids: list[NewIds] = field(default_factory=list)
     undone: bool = True
     sent: bool = True
-    locks: Sequence[RowLock] = ()
-    digest: bytes = b""
-    pinned: Sequence[Pinned] | None = None
+    footprint: Footprint = _NO_FOOTPRINT
+
+    def to_commit(self) -> Iterable[Statement]:
+        """Return the statements that COMMIT sends for this step."""
+        return (self.statement,) if self.sent else ()
 
     def same(self, outcome: Result | StatementError) -> bool:
         """Return whether a rerun of the statement gave the same outcome as the original run.
 
         The inserted rowid may differ if the application has not read it yet. The new rowid then replaces the old one.
+        A complete footprint replaces an abridged one.
         """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
         if result_digest(0, outcome) != self.statement.expect:
             return False
-        if self.digest:
-            return outcome.footprint is not None and outcome.footprint.digest == self.digest
+        if self.footprint.digest:
+            if outcome.footprint is None or outcome.footprint.digest != self.footprint.digest:
+                return False
+            if self.footprint.abridged and (outcome.footprint.locks or outcome.footprint.quick):
+                self.footprint = outcome.footprint
+            return True
         same = outcome.lastrowid is None if self.inserted is None else self.inserted.again(outcome.lastrowid)
         if same and outcome.new_ids is not None and self.ids[-1:] != [outcome.new_ids]:
             self.ids.append(outcome.new_ids)
@@ -168,6 +176,11 @@ class Script:
         """Record that the latest item has locked rows."""
         if self._first_with_locks is None and self._items:
             self._first_with_locks = self._items[-1]
+
+    @property
+    def size(self) -> int:
+        """The approximate size of the statements, in bytes."""
+        return self._bytes
 
     @property
     def repeatable(self) -> bool:

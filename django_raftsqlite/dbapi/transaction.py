@@ -139,6 +139,7 @@ class Transaction(ABC):
         self._reason = self._latest = self._caller = ""
         self._notable: tuple[str, str] | None = None  # the SQL and the caller that a warning would name
         self._slowest = _NOTABLE_SECONDS
+        self._stays_because = ""  # why the transaction last kept its turn against its policy
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
         self._waits_for_row = False
@@ -414,6 +415,8 @@ class Transaction(ABC):
                 continue
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
+                if isinstance(error, HostLost):  # not even a long job waits for a host without a limit
+                    deadline = min(deadline, monotonic() + self.deadline.limits.turn)
                 if monotonic() < deadline:
                     continue
                 session.rollback()
@@ -635,7 +638,7 @@ class Transaction(ABC):
         while True:
             assert self.session is not None
             try:
-                self._send_commit(self.session, [step.statement for step in self._net if step.sent])
+                self._send_commit(self.session, [each for step in self._net for each in step.to_commit()])
             except RowLocked as blocked:
                 self._rebase(blocked)
             except (Moved, LeaseLost, HostLost) as error:
@@ -672,7 +675,9 @@ class Transaction(ABC):
                 self.at_end.pop()()
         notable, self._notable = self._notable, None
         if notable is not None and monotonic() - self._began > WARN_AFTER_SECONDS:
-            warn_if_others_waited(self._node, *notable, transaction=self._id, sent=self.committed)
+            warn_if_others_waited(
+                self._node, *notable, transaction=self._id, sent=self.committed, why=self._stays_because
+            )
 
     def _leave(self, *, undo: bool) -> None:
         try:

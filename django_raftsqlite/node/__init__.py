@@ -35,7 +35,8 @@ An ``atomic()`` block at read committed takes this path::
         sqlite/trial/locking     checks the published row locks, and returns the statement's footprint
         dbapi/read_committed     records the result and the footprint in the script (dbapi/script)
     if other writers wait
-        cluster/turn_timer       decides when the transaction should step aside, and watcher tells an idle one
+        cluster/turn_timer       decides when an idle transaction should step aside, and watcher tells it
+        dbapi/settling/          decides that for a busy one, and turns the script into one that runs again quickly
         dbapi/cooperative        ends the turn with a COMMIT that only reserves ids and publishes the row locks
         dbapi/transaction        asks for another session at the next statement, and runs the script again
     if a row is locked

@@ -205,13 +205,15 @@ class NodeConfig:
 
 
 class StepsAside(IntEnum):
-    """When an idle transaction gives up its turn to waiting writers, if it can continue afterwards."""
+    """When a transaction gives up its turn to waiting writers, if it can continue afterwards."""
 
     NEVER = 0
     LATE = 1
-    """After ``lease_timeout``."""
+    """When it has been idle for ``lease_timeout``."""
     SOON = 2
-    """After milliseconds, and also for requests about cluster-wide locks."""
+    """When it has been idle for milliseconds, at once or in all, and also for requests about cluster-wide locks."""
+    BUSY = 3
+    """After one such pause. Short pauses do not add up, since the transaction also steps aside between statements."""
 
 
 class Allowance(NamedTuple):
@@ -260,7 +262,8 @@ class Author(NamedTuple):
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
     share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
-    when other writers wait. ``takes_locks`` and ``exclusive`` are those of :attr:`locker`.
+    when other writers wait. ``takes_locks`` and ``exclusive`` are those of :attr:`locker`. A transaction whose
+    script is long ``needs_committed``: it does not run on top of COMMITs that are under way and would interrupt it.
     """
 
     transaction: str = ""
@@ -270,6 +273,7 @@ class Author(NamedTuple):
     watcher: str = ""
     takes_locks: bool = False
     exclusive: bool = False
+    needs_committed: bool = False
 
     @property
     def locker(self) -> Locker:

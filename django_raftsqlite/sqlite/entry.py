@@ -105,19 +105,45 @@ class RowLock(NamedTuple):
 
 
 class Pinned(NamedTuple):
-    """A statement that names the rows of another statement, and the :func:`result_digest` that it must give."""
+    """A write that names its rows: a VALUES clause with ``width`` columns between the SQL ``before`` and ``after``.
 
-    sql: str
-    parameters: Sequence[SQLiteValue]
-    expect: bytes
+    ``values`` holds those of all rows. If ``key_width`` is not 0, so many columns name a row, and SQLite chooses the
+    order of the rows.
+    """
+
+    before: str
+    after: str
+    width: int
+    key_width: int
+    values: Sequence[SQLiteValue]
+
+
+class RowNames(NamedTuple):
+    """Some rows of a table, by their primary keys. ``columns`` may name one of the table's foreign keys."""
+
+    table: str
+    keys: Sequence[Sequence[SQLiteValue]]
+    columns: Sequence[str] = ()
 
 
 class Footprint(NamedTuple):
-    """The locks that a statement needs, a digest of its changes, and the statements that can replace it, if any."""
+    """The locks that a statement needs, a digest of its changes, and the way to repeat it after a pause.
 
-    locks: Sequence[RowLock]
-    digest: bytes
-    pinned: Sequence[Pinned] | None
+    - ``pinned`` is the statement that can replace it, if there is one.
+    - ``quick`` means that ``pinned``, or nothing if that is None, makes the same changes as long as the ``existing``
+      rows are unchanged. ``referring`` then holds the rows that got a reference to a parent.
+    - ``doubt`` says why the statement might give another result although its locks were held.
+    - ``abridged`` means that the statement has locked tables only because nobody asked for its many rows.
+    """
+
+    locks: Sequence[RowLock] = ()
+    digest: bytes = b""
+    pinned: Pinned | None = None
+    quick: bool = False
+    existing: Sequence[RowNames] = ()
+    referring: Sequence[RowNames] = ()
+    doubt: str = ""
+    abridged: bool = False
 
 
 @dataclass(slots=True)
@@ -131,9 +157,10 @@ class Result:
     rows: list[Row] = field(default_factory=list)
     rowcount: int = -1
     lastrowid: int | None = None
-    # Only scratch sets these two, and they are never stored.
+    # Only a session sets these, and they are never stored. ``awaited`` means that other writers wait for its turn.
     new_ids: NewIds | None = field(default=None, compare=False, repr=False)
     footprint: Footprint | None = field(default=None, compare=False, repr=False)
+    awaited: bool = field(default=False, compare=False, repr=False)
 
 
 Answer = Result | StatementError

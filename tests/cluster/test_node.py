@@ -20,6 +20,7 @@ import pytest
 from django_raftsqlite import __version__
 from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.reading import Readers
+from django_raftsqlite.dbapi.waiting.deadline import Deadline, Limits
 from django_raftsqlite.exceptions import (
     CommitOutcomeUnknown,
     LeaseTimeout,
@@ -55,6 +56,10 @@ def trio(tmp_path: Path) -> Iterator[Cluster]:
         write(made.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         made.settle()
         yield made
+
+
+def deadline(timeout: float) -> Deadline:
+    return Deadline(Limits.of(timeout, 60.0, read_committed=False, patient=True))
 
 
 def run(session: WriteSession, sql: str, *parameters: Any) -> tuple[Statement, Result]:
@@ -276,7 +281,7 @@ def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: C
     committer = threading.Thread(target=lambda: first.commit([sent], timeout=20))
     committer.start()
     readers = Readers(node.readers)
-    second = CooperativeTransaction(node, readers, 20)
+    second = CooperativeTransaction(node, readers, deadline(20))
     seen: list[object] = []
 
     def commit() -> None:
@@ -310,7 +315,7 @@ def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(
     write(writer, "INSERT INTO t VALUES (2, 0)")
     write(node, "INSERT INTO t VALUES (1, 0)")
     readers = Readers(node.readers)
-    locked = CooperativeTransaction(node, readers, 20)
+    locked = CooperativeTransaction(node, readers, deadline(20))
     locked.write({}, reason="locked")
     assert locked.execute("SELECT x FROM t WHERE id = 1", None, writes=False).rows == [(0,)]
     held, go_on = threading.Event(), threading.Event()
@@ -381,7 +386,7 @@ def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: Clu
 
 def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: float) -> None:
     """Read ``x`` of row 1 under the lease, and write one more."""
-    locked = CooperativeTransaction(node, readers, timeout)
+    locked = CooperativeTransaction(node, readers, deadline(timeout))
     locked.write({}, reason="locked")
     ((x,),) = locked.execute(f"SELECT x FROM {table} WHERE id = 1", None, writes=False).rows
     locked.execute(f"UPDATE {table} SET x = ? WHERE id = 1", (x + 1,), writes=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
-from .schedules import run_schedule
+from .schedules import run_busy_schedule, run_schedule
 
 
 def main() -> int:
@@ -21,6 +21,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--twice", action="store_true", help="test the test: compare PostgreSQL with itself")
     parser.add_argument("--compatibility", action="store_true", help='with "compatibility": "postgresql"')
+    parser.add_argument("--busy", action="store_true", help="with loops that step aside after every statement")
     options = parser.parse_args()
     counts: Counter[str] = Counter(schedules=0, equal=0, unexplained=0)
     with ExitStack() as stack:
@@ -29,8 +30,9 @@ def main() -> int:
         postgresql = Postgresql(stack, compatibility=options.compatibility)
         chosen = {"compatibility": "postgresql"} if options.compatibility else {"isolation_level": "read committed"}
         tested = postgresql if options.twice else Cluster(stack, folder, **chosen)
+        tested.busy = postgresql.busy = options.busy
         for seed in options.seed or range(options.start, options.start + options.seeds):
-            trace = run_schedule(tested, seed)
+            trace = (run_busy_schedule if options.busy and not options.twice else run_schedule)(tested, seed)
             try:
                 differences = compare(trace, postgresql, seed)
             except Unexplained as error:

@@ -88,13 +88,14 @@ class Client:
         self._imitations: tuple[Imitation, ...] = ()
 
     def serve(self) -> None:
-        """Answer requests, each of which names a method, or a function of :mod:`.models`."""
-        from . import models
+        """Answer requests, each of which names a method, or a function of :mod:`.models` or :mod:`.busy`."""
+        from . import busy, models
 
         try:
             while True:
                 name, *arguments = self._pipe.recv()
-                self._pipe.send((getattr(self, name, None) or getattr(models, name))(*arguments))
+                (function,) = [getattr(each, name) for each in (self, models, busy) if hasattr(each, name)]
+                self._pipe.send(function(*arguments))
         except Exception:
             traceback.print_exc()
             self._pipe.close()
@@ -104,14 +105,15 @@ class Client:
             cursor.execute(sql)
             return cursor.fetchone()[0]
 
-    def run(self, seed: int, number: int, imitations: tuple[Imitation, ...]) -> Report:
+    def run(self, seed: int, number: int, imitations: tuple[Imitation, ...], busy: bool) -> Report:
         """Run a program, and return the last report."""
         from .operations import program
 
         self._imitations = imitations
         connection.commit = partial(self._commit, connection.commit)
-        with connection.execute_wrapper(self._execute):
-            for part in program(seed, number):
+        steps_aside = busy and connection.vendor != "postgresql"
+        with connection.execute_wrapper(self._execute_and_step_aside if steps_aside else self._execute):
+            for part in program(seed, number, busy=busy):
                 self._try(part)
         del connection.commit
         return self._report("")
@@ -153,6 +155,14 @@ class Client:
         if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and connection.connection.execute(_ORPHANS).fetchall():
             raise IntegrityError("foreign key")
         commit()
+
+    def _execute_and_step_aside(self, *arguments: Any) -> Any:
+        from .busy import step_aside
+
+        try:
+            return self._execute(*arguments)
+        finally:
+            step_aside()
 
     def _execute(self, execute: Callable[..., Any], sql: str, parameters: Any, *more: Any) -> Any:
         if sql.startswith("RELEASE") and connection.vendor == "postgresql":

@@ -76,7 +76,23 @@ class Booking(Labelled):
         constraints = [models.UniqueConstraint(fields=["room", "guest"], nulls_distinct=False, name="one_booking")]
 
 
+class Slide(Labelled):
+    position = models.IntegerField(unique=True)
+
+
+class Notice(models.Model):
+    """The table of ``notify()``, whose rows get their ids at COMMIT."""
+
+    channel = models.TextField()
+    payload = models.TextField()
+
+    class Meta:
+        db_table = "raftsqlite_notices"
+
+
 COMPARED = {
+    Slide: ("label", "amount", "position"),
+    Notice: ("channel", "payload"),
     IgnoredWord: ("label", "amount", "conflict", "selected", "replace"),
     Booking: ("label", "amount", "room", "guest", "fee"),
     Product.tags.through: ("product__label", "tag__label"),
@@ -91,7 +107,7 @@ COMPARED = {
 def create_tables() -> None:
     """Create the tables, and use up the automatic ids that the first rows have."""
     with connection.schema_editor() as editor:
-        for model in (Tag, Product, Order, Voucher, Customer, IgnoredWord, Booking):
+        for model in (Tag, Product, Order, Voucher, Customer, IgnoredWord, Booking, Slide, Notice):
             editor.create_model(model)
     for model in (Tag, Product, Customer, IgnoredWord):
         model.objects.bulk_create(model(label=0) for _ in range(9))
@@ -109,6 +125,7 @@ def reset() -> None:
     first, *_ = Product.objects.bulk_create(Product(pk=n, label=n, amount=n) for n in (1, 2, 3))
     first.tags.add(1)
     Order.objects.bulk_create(Order(pk=n, label=n, product_id=max(1, n - 1)) for n in (1, 2, 3))
+    Slide.objects.bulk_create(Slide(pk=n, label=n, position=n) for n in (1, 2, 3))
     Voucher.objects.create(pk=UUID(int=1), label=1, product_id=2)
     Customer.objects.create(pk=1, label=1, name="ann", email="Ann", row=1, seat=1, card=1)
     Customer.objects.create(pk=2, label=2, card=1, active=False)
@@ -121,6 +138,8 @@ def reset() -> None:
 
 def all_rows() -> dict[str, list[Any]]:
     """Return the rows of each table."""
-    return {
+    rows = {
         model.__name__: sorted(model.objects.values_list(*fields), key=repr) for model, fields in COMPARED.items()
     }
+    # Each sender has its own channel, on which its notices keep their order.
+    return rows | {"Notice": list(Notice.objects.order_by("channel", "pk").values_list(*COMPARED[Notice]))}

@@ -11,23 +11,25 @@ from collections import defaultdict
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
-from itertools import count
+from itertools import count, permutations
 from random import Random
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.conf import settings
-from django.db import transaction
+from django.db import connection, transaction
 from django.db.models import Exists, F, OuterRef, Subquery, Sum
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 
-from .models import Booking, Customer, IgnoredWord, Order, Product, Tag, Voucher
+from .models import Booking, Customer, IgnoredWord, Order, Product, Slide, Tag, Voucher
 
 CHOICES: dict[str, list[Any]] = {
     "product": [1, 1, 2, 2, 3],
     "other": [1, 2, 3],
     "order": [1, 2, 3],
+    "several": [*permutations([1, 2, 3]), *permutations([1, 2, 3], 2), (2, 1, 2)],
+    "step": [-1, 1],
     "customer": [1, 2],
     "tag": [1, 2],
     "key": [UUID(int=1), UUID(int=2)],
@@ -49,6 +51,8 @@ TOPICS: dict[str, list[Callable[..., Any]]] = defaultdict(list)
 """The operations, grouped so that those of a topic often meet at a row."""
 COMPATIBLE_TOPICS = {"equal nulls", "translated"}
 """The topics that need `"compatibility": "postgresql"`."""
+JOB_TOPICS = {"job: rows", "job: references", "job: unique values"}
+"""The topics of loops, of which busy clients always have one."""
 
 
 class Atomic(NamedTuple):
@@ -58,7 +62,7 @@ class Atomic(NamedTuple):
     rolls_back: bool
 
 
-def program(seed: int, client: int) -> list[Atomic | partial[Any]]:
+def program(seed: int, client: int, *, busy: bool) -> list[Atomic | partial[Any]]:
     """Return one client's transactions and calls in autocommit mode. All clients of a seed share their topics."""
     shared, random, labels = (
         Random(f"topics {seed}"),
@@ -66,7 +70,9 @@ def program(seed: int, client: int) -> list[Atomic | partial[Any]]:
         count(100 * client + 100, 2),
     )
     possible = TOPICS.keys() - (set() if settings.COMPATIBILITY else COMPATIBLE_TOPICS)
-    topics = shared.sample(sorted(possible), shared.choice([1, 1, 1, 2]))
+    topics = shared.sample(sorted(possible - JOB_TOPICS), shared.choice([1, 1, 1, 2]))
+    if busy:
+        topics = [shared.choice(sorted(JOB_TOPICS)), *topics[: shared.randint(0, 1)]]
 
     def call() -> partial[Any]:
         function = random.choice(TOPICS[random.choice(topics)])
@@ -124,7 +130,7 @@ def update_nothing(product):
     return Product.objects.filter(pk=product).update(amount=F("amount"))
 
 
-@operation("sets")
+@operation("sets", "job: rows")
 def update_many(amount):
     return Product.objects.filter(pk__gt=0, amount__gte=amount).update(amount=F("amount") * 2)
 
@@ -162,7 +168,7 @@ def move_order(order, product):
     return Order.objects.filter(pk=order).update(product_id=product)
 
 
-@operation("references", "many to many")
+@operation("references", "many to many", "job: references")
 def delete_product(product):
     return Product.objects.filter(pk=product).delete()
 
@@ -177,7 +183,7 @@ def delete_orders(amount):
     return Order.objects.filter(pk__gt=0, amount=amount % 2).delete()
 
 
-@operation("rows", "locks", "references")
+@operation("rows", "locks", "references", "job: rows", "job: references")
 def lock_and_save(product, locking):
     found = Product.objects.select_for_update(**locking).get(pk=product)
     found.amount += 1
@@ -212,6 +218,41 @@ def take_order_in_one_statement(locking):
     with transaction.atomic(savepoint=False):
         first = Order.objects.select_for_update(**locking).filter(amount=0).values("pk")[:1]
         return Order.objects.filter(pk=Subquery(first)).update(amount=F("amount") + 1)
+
+
+@operation("job: rows")
+def credit_each(several, amount):
+    return [Product.objects.filter(pk=pk).update(amount=F("amount") + amount) for pk in several], list_products()
+
+
+@operation("job: references")
+def order_each(label, several):
+    for product in several:
+        Order.objects.create(label=label, amount=product, product_id=product)
+
+
+@operation("job: references")
+def move_each_order(several, product):
+    return [move_order(order, product) for order in several]
+
+
+@operation("job: unique values")
+def shift_slides(step):
+    """Pass each position on to the next slide."""
+    return [Slide.objects.filter(pk=pk).update(position=F("position") + step) for pk in (1, 2, 3)[::-step]]
+
+
+@operation("job: unique values")
+def move_slides(several, amount):
+    return [Slide.objects.filter(pk=pk).update(position=amount + place) for place, pk in enumerate(several)]
+
+
+@operation(*JOB_TOPICS)
+def notify(label, several):
+    with connection.cursor() as cursor:
+        for each in several:
+            sql = "INSERT INTO raftsqlite_notices (channel, payload) VALUES (%s, %s)"
+            cursor.execute(sql, [str(label // 100), f"{label} {each}"])
 
 
 @operation("names")

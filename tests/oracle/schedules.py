@@ -69,7 +69,7 @@ def run_schedule(
     database.ask(clients[0], "reset")
     reports, steps, waiting = database.reports, [], []
     for number, name in enumerate(clients):
-        (reports[name],) = database.ask(name, "run", seed, number, imitations)
+        (reports[name],) = database.ask(name, "run", seed, number, imitations, database.busy)
     try:
         while ready := [name for name in clients if reports[name].verb and name not in waiting]:
             client = random.choice(ready)
@@ -85,3 +85,14 @@ def run_schedule(
         error.add_note("\n".join([f"seed {seed} on {type(database).__name__}:", *map(str, steps), str(running)]))
         raise
     return Trace(steps, rows)
+
+
+def run_busy_schedule(cluster: Database, seed: int, fault: str | None = None) -> Trace:
+    """Run a seed with low limits. First see that a transaction fails if a writer ignores its locks."""
+    cluster.ask("ACDE", "lower_limits", seed, fault)
+    holder = Random(seed).choice("ABDE")
+    cluster.ask(holder, "reset")
+    cluster.ask(holder, "hold", seed)
+    cluster.ask("C", "intrude", seed)
+    assert cluster.ask(holder, "conflicts") == [True], f"seed {seed}: a transaction outlived a change of its rows"
+    return run_schedule(cluster, seed)

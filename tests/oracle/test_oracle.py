@@ -12,7 +12,7 @@ from tests.support.seeds import choose_seed
 from .client import Imitation
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
-from .schedules import run_schedule
+from .schedules import run_busy_schedule, run_schedule
 
 
 @pytest.mark.parametrize("options", [{"isolation_level": "read committed"}, {"compatibility": "postgresql"}], ids=str)
@@ -28,6 +28,27 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
             compare(trace, postgresql, seed)
             waits += sum(step.client not in step.reports for step in trace.steps)
     assert waits
+
+
+FOUND_BY = {
+    "a return skips its check": 0,
+    "a COMMIT forgets its parents": 0,
+    "merged statements go by rowid": 0,
+}
+"""A seed that fails without each protection."""
+
+
+def test_busy_transactions_give_the_same_and_the_comparison_notices_a_missing_protection(tmp_path: Path) -> None:
+    first = choose_seed()
+    with ExitStack() as stack:
+        postgresql = Postgresql(stack)
+        cluster = Cluster(stack, tmp_path, isolation_level="read committed")
+        cluster.busy = postgresql.busy = True
+        for seed in [*range(first, first + 5), *FOUND_BY.values()]:
+            compare(run_busy_schedule(cluster, seed), postgresql, seed)
+        for fault, seed in FOUND_BY.items():
+            with pytest.raises(AssertionError, match=f"seed {seed}:"):
+                compare(run_busy_schedule(cluster, seed, fault), postgresql, seed)
 
 
 @pytest.mark.parametrize("imitation", Imitation)

@@ -43,6 +43,7 @@ from django_raftsqlite.sqlite.replay import machine
 from django_raftsqlite.sqlite.replay.ledger import Ledger
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.row_locks import Holder
+from django_raftsqlite.sqlite.trial.settled import HASH_ROWS
 
 from .installed import Substitute
 
@@ -610,10 +611,10 @@ def row_locks_trusted() -> list[Patch]:
     original = script.Step.same
 
     def same(step: script.Step, outcome: Any) -> bool:
-        if step.statement.sql.startswith("SELECT"):
+        if step.statement.sql.startswith(("SELECT", HASH_ROWS)):
             return True
-        if step.digest and getattr(outcome, "footprint", None):
-            step.digest = outcome.footprint.digest
+        if step.footprint.digest and getattr(outcome, "footprint", None):
+            step.footprint = step.footprint._replace(digest=outcome.footprint.digest)
         return original(step, outcome)
 
     return [(script.Step, "same", same)]

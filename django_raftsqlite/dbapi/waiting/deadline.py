@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from math import inf
 from typing import NamedTuple, TypeVar
 
 from ...common.clock import monotonic
@@ -41,12 +42,14 @@ class Deadline:
     """The end of one statement's waits for other writers, as times of ``monotonic()``.
 
     The clock starts at the statement's first wait. The thread that holds the Connection's lock owns the object.
+    A job would lose too much by a timeout, so it ``outwaits_turns`` and ``outwaits_rows`` while the cluster is up.
     """
 
-    __slots__ = ("_ends", "_rows_end", "limits")
+    __slots__ = ("_ends", "_rows_end", "limits", "outwaits_rows", "outwaits_turns")
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
+        self.outwaits_turns = self.outwaits_rows = False
         self._ends: float | None = None
         self._rows_end: float | None = None
 
@@ -61,19 +64,21 @@ class Deadline:
 
     def for_statement(self) -> float:
         """Return the end of all waits."""
+        if self.outwaits_turns:
+            return inf
         if self._ends is None:
             self._ends = monotonic() + self.limits.statement
         return self._ends
 
     def for_turn(self) -> float:
         """Return the end of a wait for the turn that begins now."""
-        return min(monotonic() + self.limits.turn, self.for_statement())
+        return inf if self.outwaits_turns else min(monotonic() + self.limits.turn, self.for_statement())
 
     def for_rows(self) -> float:
         """Return the end of the waits for rows, of which the first may begin now."""
         if self._rows_end is None:
             self._rows_end = monotonic() + self.limits.row
-        return min(self._rows_end, self.for_statement())
+        return inf if self.outwaits_rows else min(self._rows_end, self.for_statement())
 
 
 def is_outage(error: LeaseTimeout | Unavailable) -> bool:

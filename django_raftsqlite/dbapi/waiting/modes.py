@@ -45,6 +45,6 @@ POLICIES = {
     Mode.CONCURRENT:        Policy(False,       StepsAside.SOON,  False,  True,   False),
     Mode.IMMEDIATE:         Policy(True,        StepsAside.NEVER, False,  True,   True),
     Mode.RELAXED_IMMEDIATE: Policy(True,        StepsAside.LATE,  True,   True,   False),
-    Mode.READ_COMMITTED:    Policy(False,       StepsAside.SOON,  True,   False,  False),
+    Mode.READ_COMMITTED:    Policy(False,       StepsAside.BUSY,  True,   False,  False),
 }
 # fmt: on

@@ -53,13 +53,19 @@ def _is_installed(file: str) -> bool:
     return "/site-packages/" in file or "/dist-packages/" in file or file.startswith(sysconfig.get_path("scripts"))
 
 
-def warn_if_others_waited(node: Node, sql: str, place: str, *, transaction: str = "", sent: bool = True) -> None:
-    """Warn if others waited long for a ``transaction``, or for the request that this thread has just ``sent``."""
+def warn_if_others_waited(
+    node: Node, sql: str, place: str, *, transaction: str = "", sent: bool = True, why: str = ""
+) -> None:
+    """Warn if others waited long for a ``transaction``, or for the request that this thread has just ``sent``.
+
+    ``why`` is the reason why the transaction did not let them pass.
+    """
     with suppress(OperationalError):  # the write has ended, and its outcome must reach the application
         if (seconds := node.kept_waiting(transaction, sent=sent)) > WARN_AFTER_SECONDS:
             logger.warning(
-                "%s kept other writers waiting for %.1f s; split the work into shorter transactions: %s",
+                "%s kept other writers waiting for %.1f s%s; split the work into shorter transactions: %s",
                 place,
                 seconds,
+                why and f", and could not let them pass because {why}",
                 shortened(without_literals(sql)),
             )

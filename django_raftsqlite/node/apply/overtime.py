@@ -47,8 +47,7 @@ class Running:
 
     def is_worth_moving(self, turn: Turn) -> bool:
         """Return whether the turn's movable SELECTs have taken longer than repeating its other statements would."""
-        reading, replay = turn.timer.reading, turn.timer.replay
-        return self.movable and reading + self.seconds > max(_MOVE_AFTER_SECONDS, replay - reading)
+        return self.movable and turn.timer.reading + self.seconds > max(_MOVE_AFTER_SECONDS, turn.timer.replay)
 
     def ignores_interrupt(self) -> bool:
         """Return whether the statement has kept running for more than a second after being interrupted.

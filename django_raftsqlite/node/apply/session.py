@@ -68,6 +68,8 @@ class LocalSession:
         if statements:
             self._turn.last = statements[-1].sql
         results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
+        if results and self._lease_queue.awaited and isinstance(results[-1], Result):
+            results[-1].awaited = True
         return results
 
     def resume(self) -> None:

@@ -23,7 +23,7 @@ from ...sqlite.entry import (
 from ...sqlite.errors import NodeFault, StatementError
 from ...sqlite.replay.row_locks import Blocked
 from ...sqlite.trial.scratch import Scratch
-from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead
+from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead, StepsAside
 from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
@@ -40,6 +40,9 @@ the others again, so the limit bounds that repeated work.
 
 MAX_WORK_SECONDS = 0.05  # If a transaction took longer on scratch, or its encoding is larger, then the next
 MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
+
+SETTLED_SHARE = 0.2
+"""About the share of its first run's time that a statement takes again, once it is settled or dropped."""
 
 Ran = Result | StatementError
 
@@ -119,7 +122,7 @@ class ScratchLane:
                     self._settled.wait(seconds)
                     self._check_lease(turn)
             finally:
-                turn.timer.end_work(replayed=False)
+                turn.timer.end_work(replayed=0.0)
 
     def execute(
         self, turn: Turn, statements: Sequence[Statement], *, movable: bool = False
@@ -130,7 +133,7 @@ class ScratchLane:
         SlowRead if ``movable``, and LeaseLost; in all cases, none of the transaction's changes remain on scratch.
         """
         results: list[Ran] = []
-        with self._mutex, _Working(self, turn, movable=movable):
+        with self._mutex, _Working(self, turn, movable=movable) as work:
             for statement in statements:
                 running = self._running = Running(statement.sql, meant=self._scratch.changed_schema, movable=movable)
                 try:
@@ -159,6 +162,8 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
+            if turn.timer.allowance.steps_aside == StepsAside.BUSY and _will_be_settled(statements, results):
+                work.replayed = SETTLED_SHARE
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
@@ -418,6 +423,13 @@ class ScratchLane:
         self._check(turn)
 
 
+def _will_be_settled(statements: Sequence[Statement], results: list[Ran]) -> bool:
+    """Return whether a new statement has run that a read committed transaction drops or settles at its next pause."""
+    if len(statements) != 1 or statements[0].expect is not None:
+        return False
+    return isinstance(results[0], StatementError) or results[0].footprint is None or results[0].footprint.quick
+
+
 class _Working:
     """A context manager that reports a transaction's work on scratch to its timer. Use under ScratchLane's mutex.
 
@@ -425,19 +437,21 @@ class _Working:
     a generator because a class is faster, and every statement uses one.
     """
 
-    __slots__ = ("_lane", "_movable", "_turn")
+    __slots__ = ("_lane", "_movable", "_turn", "replayed")
 
     def __init__(self, lane: ScratchLane, turn: Turn, *, movable: bool = False) -> None:
         self._lane = lane
         self._turn = turn
         self._movable = movable
+        self.replayed = 1.0
 
-    def __enter__(self) -> None:
+    def __enter__(self) -> _Working:
         self._lane._check_place(self._turn)
         self._turn.timer.begin_work(statement=True)
+        return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._turn.timer.end_work(replayed=True, movable=self._movable)
+        self._turn.timer.end_work(replayed=self.replayed, movable=self._movable)
         if isinstance(exc_info[1], Blocked):
             raise RowLocked(*exc_info[1].args) from None
         if isinstance(exc_info[1], apsw.InterruptError):

@@ -268,7 +268,7 @@ class _Connection:
         session.resume()
         return tuple(session.base)
 
-    def _allow(self, allowance: Sequence[float]) -> None:
+    def _allow(self, allowance: Sequence[Any]) -> None:
         self._need_session().allow(Allowance(*allowance))
 
     def _seal(self) -> Any:

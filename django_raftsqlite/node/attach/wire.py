@@ -28,6 +28,7 @@ from ...sqlite.entry import (
     RequestId,
     Result,
     RowLock,
+    RowNames,
     decode_result,
     encode_result,
     pack,
@@ -290,7 +291,7 @@ def encode_ran(ran: Result | StatementError) -> Any:
     """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
         return ran.code, ran.message, ran.kind
-    return encode_result(ran), ran.new_ids, ran.footprint
+    return encode_result(ran), ran.new_ids, ran.footprint, ran.awaited
 
 
 def decode_ran(value: Any) -> Result | StatementError:
@@ -299,10 +300,12 @@ def decode_ran(value: Any) -> Result | StatementError:
         return StatementError(*value)
     result, new_ids, footprint = decode_result(value[0]), value[1], value[2]
     assert result is not None
-    result.new_ids = new_ids and NewIds(*new_ids)
+    result.new_ids, result.awaited = new_ids and NewIds(*new_ids), value[3]
     if footprint is not None:
-        locks, digest, pinned = footprint
-        result.footprint = Footprint([*map(RowLock._make, locks)], digest, pinned and [*map(Pinned._make, pinned)])
+        locks, digest, pinned, quick, existing, referring, *rest = footprint
+        names = [*map(RowNames._make, existing)], [*map(RowNames._make, referring)]
+        locks, pinned = [*map(RowLock._make, locks)], pinned and Pinned(*pinned)
+        result.footprint = Footprint(locks, digest, pinned, quick, *names, *rest)
     return result
 
 

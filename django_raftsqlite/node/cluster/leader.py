@@ -287,9 +287,8 @@ class Leader:
         if holder is not None:
             run = holder.run(monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
-            self._leader_client.answer(
-                holder.source, {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
-            )
+            message = {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
+            self._leader_client.answer(holder.source, message | {"locks": True} if holder.urged else message)
             self._announce_holder(holder)
 
     def _announce_holder(self, holder: Lease) -> None:

@@ -68,6 +68,9 @@ class LeasePort(Protocol):
         as usual, but an unused lease is released.
         """
 
+    def lock_requested(self) -> None:
+        """Handle the leader's notice that a waiting request takes or releases a lock, rather than renews one."""
+
     def held(self, who: str) -> None:
         """Record ``who``, a description of the lease's holder, for the error message if a wait times out."""
 
@@ -500,6 +503,8 @@ class LeaderClient:
         claim = self._claim
         if claim is None or claim.id != message["lease"]:
             return
+        if message.get("locks"):
+            self._lease.lock_requested()
         # Only NOWAIT claims need an answer at once. Other claimants learn the holder from the next heartbeat.
         if self._lease.wanted_by_others(claim.id, float(message["run"])) and message.get("nowait", True):
             self._announce_holder(claim, busy=True)

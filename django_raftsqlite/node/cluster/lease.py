@@ -100,7 +100,8 @@ class Turn(Latch[int | TurnDenied]):
         self.committing = False
         self.claim = b""
         self.lost: str | None = None
-        self.moved = self.needs_committed = False
+        self.moved = False
+        self.needs_committed = author.needs_committed
         self.began = monotonic()
         self.since = self.began - author.age
 
@@ -160,6 +161,7 @@ class LeaseQueue:
         # When the run ends (monotonic seconds), if the leader has reported waiting requests. If only lock requests
         # wait, the value is infinite, and the run ends with the last queued transaction.
         self._ends: float | None = None
+        self._lock_requested = False  # whether a request about a lock, other than a renewal, waits for this lease
         self._elsewhere: str | None = None
         self._claimed = self._oldest_remote = inf  # when this node, and the requests behind it, joined the queue
         self._watchers: dict[str, tuple[threading.Condition, float]] = {}  # with the end of each poll
@@ -185,6 +187,11 @@ class LeaseQueue:
         Requests for the application's cluster-wide locks do not count.
         """
         return self._ends not in (None, inf) or bool(self._waiting)
+
+    @property
+    def awaited(self) -> bool:
+        """Whether the lease is :attr:`wanted`, or somebody waits to take or release a cluster-wide lock."""
+        return self.wanted or (self._lock_requested and self._ends is not None)
 
     # The transactions -------------------------------------------------------------------------------------
 
@@ -339,7 +346,7 @@ class LeaseQueue:
         turn = self._holder
         if turn is None:
             return None
-        soon = turn.timer.allowance.steps_aside == StepsAside.SOON
+        soon = turn.timer.allowance.steps_aside >= StepsAside.SOON
         if self.wanted or self._closes < inf or (self.contested and soon):
             turn.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
             return turn
@@ -395,7 +402,7 @@ class LeaseQueue:
                 return False
             if self._index is None:
                 self._index, self._term = index, term
-                self._elsewhere = None
+                self._elsewhere, self._lock_requested = None, False
                 self._next()
             return True
 
@@ -427,6 +434,9 @@ class LeaseQueue:
                 return True
             self._return()
             return False
+
+    def lock_requested(self) -> None:
+        self._lock_requested = True
 
     def held(self, who: str) -> None:
         self._elsewhere = who

@@ -14,6 +14,7 @@ from itertools import takewhile
 from math import inf
 
 from ...sqlite.entry import Item, ItemKind
+from ...sqlite.replay.locks import is_renewal
 
 MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024
@@ -55,6 +56,7 @@ class Lease:
     - ``active`` is the time when the leader last heard from the holder.
     - ``notified`` means that the holder knows about the waiting writes or claims.
     - ``spare`` means that the holder must release the lease once idle, for the sake of waiting lock requests.
+    - ``urged`` means that the holder knows that one of those is no renewal, and so has a caller who waits for it.
     - ``arrived`` is the claim's position in the order of arrival, and ``claimed`` the time of arrival.
     - ``held`` is set if a transaction is already running under the claim. The value is the log index from which an
       earlier leader, or this leader in an earlier session, granted the lease.
@@ -69,6 +71,7 @@ class Lease:
     active: float = 0.0
     notified: bool = False
     spare: bool = False
+    urged: bool = False
     arrived: int = 0
     held: int | None = None
     claimed: float = 0.0
@@ -90,6 +93,10 @@ class Refusal:
     subject: bytes
     reason: str
     text: str
+
+
+def _takes_or_releases(write: Write) -> bool:
+    return write.item.kind is ItemKind.LOCK and not is_renewal(*write.item)
 
 
 class Sequencer:
@@ -180,7 +187,7 @@ class Sequencer:
         The holder's node sends the claim again after catching up.
         """
         if self.holder is not None and self.holder.id == lease:
-            self.holder.notified = self.holder.spare = False
+            self.holder.notified = self.holder.spare = self.holder.urged = False
             self._behind.append(self.holder)
             self.holder = None
 
@@ -219,11 +226,14 @@ class Sequencer:
         The holder is marked as notified, so that the notice is not repeated.
         """
         holder = self.holder
-        if holder is None or holder.notified or not (self._queue or (self._locks and not holder.spare)):
+        if holder is None or holder.notified:
+            return None
+        urges = not holder.urged and any(map(_takes_or_releases, self._locks))
+        if not (self._queue or urges or (self._locks and not holder.spare)):
             return None
         if not holder.spare:
             holder.active = now  # until now, the holder had no reason to send anything
-        holder.notified, holder.spare = bool(self._queue), True
+        holder.notified, holder.spare, holder.urged = bool(self._queue), True, holder.urged or urges
         return holder
 
     def waiting(self) -> Iterator[Lease]:

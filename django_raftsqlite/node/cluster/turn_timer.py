@@ -28,8 +28,8 @@ class TurnTimer:
 
     - ``allowance`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
-    - ``worked`` is the total of the work, and ``replay`` the part that went into the statements now on scratch.
-    - ``reading`` is the part of ``replay`` that went into SELECTs which could have run on a reader.
+    - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on scratch.
+    - ``reading`` is the part of that work that went into SELECTs which could have run on a reader.
 
     The lease queue reports the waiting writers, under its mutex:
 
@@ -80,12 +80,12 @@ class TurnTimer:
         self._idled += max(self._began - max(self.used, self._wanted_since), 0.0)
         self.busy, self.ran = True, self.ran or statement
 
-    def end_work(self, *, replayed: bool, movable: bool = False) -> None:
-        """Record the beginning of a pause, after work that a rebase would repeat if it is ``replayed``."""
+    def end_work(self, *, replayed: float, movable: bool = False) -> None:
+        """Record the beginning of a pause. A return would take the share ``replayed`` of the work's time again."""
         self.used, self.busy = monotonic(), False
         seconds = self.used - self._began
         self.worked += seconds
-        self.replay += seconds if replayed else 0.0
+        self.replay += seconds * replayed
         self.reading += seconds if movable else 0.0
 
     def step_aside(self) -> Urgency:
@@ -129,12 +129,14 @@ class TurnTimer:
     def limit(self, lease_timeout: float, closes: float) -> float:
         """Return the time at which the idle transaction must give up its turn, even if it then conflicts."""
         idle = max(lease_timeout, self.allowance.idle)
-        if self.allowance.steps_aside == StepsAside.SOON:
+        if self.allowance.steps_aside >= StepsAside.SOON:
             idle += self._pause
         return min(self.used + idle, closes)
 
     def due(self, limit: float) -> float:
         """Return the time at which the idle transaction should step aside: after one long pause, or many short."""
+        if self.allowance.steps_aside == StepsAside.BUSY:
+            return min(self.used + self._pause, limit)
         in_all = max(self.used, self._wanted_since) + max(self._pause, 2 * MAX_PAUSE_SECONDS) - self._idled
         return min(self.used + self._pause, in_all, limit)
 

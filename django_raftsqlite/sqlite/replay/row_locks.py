@@ -3,26 +3,37 @@
 A transaction publishes one record, a :class:`Holder`, in the cluster's metadata table. An ordinary statement writes
 the record, so scratch sees it as soon as its COMMIT is sent. The record lasts as long as the transaction's claim of a
 named lock (:mod:`.locks`), which provides renewal and expiry.
+
+Every writer reads the record, and every pause replaces it. So most locks of a large transaction are in *segments*:
+further rows of that table, which are written once, and searched without being decoded.
 """
 
 from __future__ import annotations
 
+import hashlib
+import json
+import sys
+from array import array
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, reduce
 from math import inf
+from operator import or_
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import apsw
 
 from ...common.protocols import LONGER_ROW_LOCKS_SINCE, NEWEST
-from ..entry import RowLock, pack, unpack
+from ..entry import Parameters, RowLock, pack, unpack
 from ..text import DML, names, target_table, tokens, traits
 from .locks import INTERNAL, LockAction, LockRequest, Locks
 
-LOCKED, CHANGED, KEY = 1, 2, 4
+LOCKED, CHANGED, KEY, UNIQUE_VALUE = 1, 2, 4, 8
 """The bits of a lock's mode. Every held lock has LOCKED, for which writes and locking reads wait.
 
 A write that collides with a row's unique value waits for CHANGED. The COMMIT of a reference to the row waits for KEY.
+UNIQUE_VALUE marks a lock that stands for no row.
 """
 ADMISSION = 0
 """The mode with which a transaction without locks waits behind those that wait for a whole table."""
@@ -31,15 +42,24 @@ WHOLE = 0
 EVERYTHING = RowLock("", WHOLE, LOCKED)
 """The request that waits for all row locks."""
 
+MAX_ROWS = 100_000
+"""The most rows of a table that a read committed transaction locks one by one. Above that, the table is locked."""
 MAX_KEYS = 1000
-"""The most rows and unique values of a table that are locked one by one. Above that, the table is locked."""
+"""The same for the rows and unique values of a transaction without segments."""
 LEASE_MS = 3750
 """The time for which row locks outlast their publication or last renewal. This is a rule of replay."""
 FIRST_LEASE_MS = 3000
 """The same for a publication under protocol 5."""
 
 PUBLISH = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('rows ' || ?, ?)"
-IS_PUBLISHED = "SELECT count(*) FROM _raftsqlite_meta WHERE key = 'rows ' || ?"
+_PUBLISH_SEGMENT = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('keys ' || ? || ' ' || ?, ?)"
+_DROP_SEGMENT = "DELETE FROM _raftsqlite_meta WHERE key = 'keys ' || ? || ' ' || ?"
+COUNT_PUBLISHED = "SELECT count(*) FROM _raftsqlite_meta WHERE key IN (SELECT value FROM json_each(?))"
+"""The query whose parameter comes from :func:`published_keys`."""
+
+_MODE_BITS = 4
+_MODE_MASK = 2**_MODE_BITS - 1
+_CACHED_LOCKS = 2_000_000
 
 Held = Mapping[str, Mapping[int, int]]
 """The modes of held locks, by table and key."""
@@ -55,11 +75,47 @@ class Blocked(Exception):
         super().__init__(wanted, granted, by)
 
 
+class Segment(NamedTuple):
+    """Some locks of one table. ``name`` is a hash of them, and ``modes`` has the bits of all the locks' modes.
+
+    Each of the sorted ``locks`` is a key followed by the bits of its mode. They are stored as 8 bytes, big-endian.
+    """
+
+    name: str
+    modes: int
+    locks: array[int]
+
+    @classmethod
+    def of(cls, keys: Mapping[int, int]) -> Segment:
+        """Return the segment that holds these modes, by key."""
+        locks = array("Q", sorted(key << _MODE_BITS | mode for key, mode in keys.items()))
+        return cls(hashlib.blake2b(locks, digest_size=12).hexdigest(), reduce(or_, keys.values()), locks)
+
+    def mode_of(self, key: int) -> int:
+        """Return the mode in which a key is locked, or 0."""
+        locks = self.locks
+        place = bisect_left(locks, key << _MODE_BITS)
+        return locks[place] & _MODE_MASK if place < len(locks) and locks[place] >> _MODE_BITS == key else 0
+
+    def decoded(self) -> dict[int, int]:
+        """Return the modes by key."""
+        return {lock >> _MODE_BITS: lock & _MODE_MASK for lock in self.locks}
+
+    def encoded(self) -> bytes:
+        """Return the locks as they are stored."""
+        return _big_endian(self.locks.tobytes()).tobytes()
+
+
+Segments = Mapping[str, Sequence[Segment]]
+"""Segments by table."""
+
+
 class Holder(NamedTuple):
     """A transaction's row locks, and the lock for which it last waited.
 
     ``since`` is the database's version when the record was published, which orders the waiters. ``began`` is in
-    seconds since the Unix epoch. ``thread_id`` is unique within the process.
+    seconds since the Unix epoch. ``thread_id`` is unique within the process. ``work`` measures what the
+    transaction would lose in a deadlock. It and ``segments`` are stored since ``LOCK_SEGMENTS_SINCE``.
     """
 
     held: Held
@@ -71,19 +127,42 @@ class Holder(NamedTuple):
     thread_id: str
     began: float
     statement: str
+    work: int = 0
+    segments: Segments = MappingProxyType({})
+
+    @property
+    def tables(self) -> set[str]:
+        """The tables in which locks are held."""
+        return {*self.held, *self.segments}
+
+    def mode_of(self, table: str, key: int) -> int:
+        """Return the mode in which a key is held, or 0."""
+        mode = self.held[table].get(key, 0) if table in self.held else 0
+        for segment in self.segments.get(table, ()):
+            mode |= segment.mode_of(key)
+        return mode
+
+    def modes_in(self, table: str) -> int:
+        """Return the bits of all modes in which keys of a table are held."""
+        modes = reduce(or_, self.held.get(table, {}).values(), 0)
+        return reduce(or_, (segment.modes for segment in self.segments.get(table, ())), modes)
+
+    def count_in(self, table: str) -> int:
+        """Return about how many keys of a table are held."""
+        return len(self.held.get(table, ())) + sum(len(segment.locks) for segment in self.segments.get(table, ()))
 
     @property
     def is_admitted(self) -> bool:
         """Whether the transaction holds or awaits a lock, and so no longer queues for :data:`ADMISSION`."""
-        return bool(self.held) or (self.wanted is not None and self.wanted.mode != ADMISSION)
+        return bool(self.tables) or (self.wanted is not None and self.wanted.mode != ADMISSION)
 
     def holds(self, lock: RowLock) -> bool:
         """Return whether one of the held locks excludes the request ``lock``."""
         if not lock.table:
-            return bool(self.held)
-        keys = self.held.get(lock.table, {})
-        modes = keys.values() if lock.key == WHOLE else (keys.get(lock.key, 0), keys.get(WHOLE, 0))
-        return any(mode & lock.mode for mode in modes)
+            return bool(self.tables)
+        if lock.key == WHOLE:
+            return bool(self.modes_in(lock.table) & lock.mode)
+        return bool((self.mode_of(lock.table, lock.key) | self.mode_of(lock.table, WHOLE)) & lock.mode)
 
     def queues_for(self, lock: RowLock) -> bool:
         """Return whether a later request for ``lock`` must queue behind this transaction's wait."""
@@ -96,32 +175,63 @@ class Holder(NamedTuple):
 
     def encoded(self) -> bytes:
         """Return the record as it is stored."""
-        return pack(self)
+        named = {table: [segment[:2] for segment in segments] for table, segments in self.segments.items()}
+        return pack((*self[:-1], named) if self.work or named else self[:-2])  # older versions lack both fields
 
 
 Holders = Mapping[str, Holder]
 """The published records, by the id of their transactions."""
 
 
-def merged(locks: Iterable[RowLock]) -> Held:
-    """Group locks by table. More than :data:`MAX_KEYS` locks of a table become one lock on the table."""
+def by_name(segments: Segments) -> dict[str, Segment]:
+    """Return all tables' segments by name. Two tables may share one."""
+    return {segment.name: segment for each in segments.values() for segment in each}
+
+
+def published_keys(transaction: str, segments: Segments) -> tuple[str, int]:
+    """Return the keys under which a record and its segments are stored, as JSON, and their number."""
+    keys = [f"rows {transaction}", *(f"keys {transaction} {name}" for name in by_name(segments))]
+    return json.dumps(keys), len(keys)
+
+
+def publication(transaction: str, holder: Holder, before: Holder | None) -> list[tuple[str, Parameters]]:
+    """Return the writes that replace the record ``before`` by ``holder``. They send only the new segments."""
+    new, old = by_name(holder.segments), by_name(before.segments) if before else {}
+    return [
+        (PUBLISH, (transaction, holder.encoded())),
+        *((_PUBLISH_SEGMENT, (transaction, name, new[name].encoded())) for name in new if name not in old),
+        *((_DROP_SEGMENT, (transaction, name)) for name in old if name not in new),
+    ]
+
+
+def grouped(locks: Iterable[RowLock]) -> dict[str, dict[int, int]]:
+    """Return the modes of locks, by table and key."""
     held: dict[str, dict[int, int]] = {}
     for table, key, mode in locks:
         keys = held.setdefault(table, {})
         keys[key] = keys.get(key, 0) | mode
-    for table, keys in held.items():
-        if len(keys) > MAX_KEYS:
-            held[table] = {WHOLE: LOCKED | CHANGED | max(mode & KEY for mode in keys.values())}
     return held
+
+
+def whole_table(modes: Iterable[int]) -> dict[int, int]:
+    """Return the mode, by key, of the one lock that replaces many of a table."""
+    return {WHOLE: LOCKED | CHANGED | max(mode & KEY for mode in modes)}
+
+
+def merged(locks: Iterable[RowLock]) -> Held:
+    """Group locks by table. More than :data:`MAX_KEYS` locks of a table become one lock on the table."""
+    held = grouped(locks)
+    return {table: whole_table(keys.values()) if len(keys) > MAX_KEYS else keys for table, keys in held.items()}
 
 
 def blockers(holders: Holders, transaction: str, lock: RowLock) -> list[str]:
     """Return the transactions that hold ``lock``, and then those that are ahead of ``transaction`` in its queue."""
     mine = holders.get(transaction)
-    keys = {} if mine is None else mine.held.get(lock.table, {})
-    if lock.key != WHOLE and lock.key in keys:
-        return []
-    place = -inf if WHOLE in keys else mine.since if mine is not None and mine.wanted == lock else inf
+    place = inf
+    if mine is not None:
+        if lock.key != WHOLE and mine.mode_of(lock.table, lock.key):
+            return []
+        place = -inf if mine.mode_of(lock.table, WHOLE) else mine.since if mine.wanted == lock else inf
     others = [(name, other) for name, other in holders.items() if name != transaction]
     holding = [name for name, other in others if other.holds(lock)]
     return holding + [name for name, other in others if other.since < place and other.queues_for(lock)]
@@ -134,19 +244,21 @@ def waits_for(holders: Holders, transaction: str) -> list[str]:
 
 
 def deadlock(holders: Holders, transaction: str) -> list[str]:
-    """Return a circle of waiting transactions that ``transaction`` was the last to join, or an empty list.
+    """Return a circle of waiting transactions whose victim is ``transaction``, or an empty list.
 
-    A transaction also waits while its thread is waiting in another transaction.
+    The victim has done the least work, and of several such, it was the last to join. A transaction also waits while
+    its thread is waiting in another transaction.
     """
     waits = {name: waits_for(holders, name) for name in holders}
     threads = {name: (each.node, each.process, each.thread_id) for name, each in holders.items()}
     waiting = {threads[name]: [name] for name in holders if waits[name]}
+    rank = {name: (each.work, -each.since) for name, each in holders.items()}
     paths, visited = [[transaction]], {transaction}
     for path in paths:
         for name in waits[path[-1]] or waiting.get(threads[path[-1]], []):
             if name == transaction:
                 return path
-            if name not in visited and not (waits[name] and holders[name].since > holders[transaction].since):
+            if name not in visited and not (waits[name] and rank[name] < rank[transaction]):
                 visited.add(name)
                 paths.append([*path, name])
     return []
@@ -167,13 +279,61 @@ def claim_request(action: LockAction, transaction: str, protocol: int = NEWEST) 
 def read_holders(connection: apsw.Connection) -> dict[str, Holder]:
     """Read the published records."""
     rows: Any = connection.execute("SELECT key, value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'")
-    return {key.removeprefix("rows "): _decode(value) for key, value in rows}
+    holders = {}
+    for key, value in rows:  # The open query keeps one snapshot for the segments, too.
+        name, holder = key.removeprefix("rows "), _decode(value)
+        holders[name] = (
+            holder._replace(segments=_SEGMENTS.read(connection, name, holder)) if holder.segments else holder
+        )
+    return holders
 
 
 @lru_cache(maxsize=256)
 def _decode(data: bytes) -> Holder:
+    """Decode a record. Its segments lack their locks."""
     held, wanted, *rest = unpack(data)
-    return Holder(held, wanted and RowLock(*wanted), *rest)
+    holder = Holder(held, wanted and RowLock(*wanted), *rest)
+    named: Any = holder.segments
+    segments = {table: [Segment(name, modes, array("Q")) for name, modes in named[table]] for table in named}
+    return holder._replace(segments=segments)
+
+
+class _SegmentCache:
+    """The segments that this process has read lately. Any thread may use it: a race only repeats a read."""
+
+    def __init__(self) -> None:
+        self._segments: dict[str, Segment] = {}
+        self._size = 0
+
+    def read(self, connection: apsw.Connection, transaction: str, holder: Holder) -> Segments:
+        """Return a record's segments with their locks. One that expired before the record was written has none."""
+        return {
+            table: [self._segments.get(each.name) or self._load(connection, transaction, each) for each in segments]
+            for table, segments in holder.segments.items()
+        }
+
+    def _load(self, connection: apsw.Connection, transaction: str, empty: Segment) -> Segment:
+        key = f"keys {transaction} {empty.name}"
+        data: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = ?", (key,)).get
+        if data is None:
+            return empty
+        segment = empty._replace(locks=_big_endian(data))
+        self._size += len(segment.locks)
+        if self._size > _CACHED_LOCKS:
+            self._segments, self._size = {}, len(segment.locks)
+        self._segments[segment.name] = segment
+        return segment
+
+
+_SEGMENTS = _SegmentCache()
+
+
+def _big_endian(data: bytes) -> array[int]:
+    """Convert numbers of 8 bytes between this machine's order and the stored one, in either direction."""
+    numbers = array("Q", data)
+    if sys.byteorder == "little":
+        numbers.byteswap()
+    return numbers
 
 
 def drop_unclaimed(connection: apsw.Connection, holders: Holders, locks: Locks) -> Holders:
@@ -181,6 +341,8 @@ def drop_unclaimed(connection: apsw.Connection, holders: Holders, locks: Locks) 
     kept = {name: holder for name, holder in holders.items() if locks.line(INTERNAL + name)}
     for name in sorted(holders.keys() - kept.keys()):
         connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'rows ' || ?", (name,))
+        segments = f"keys {name} ", f"keys {name}!"
+        connection.execute("DELETE FROM _raftsqlite_meta WHERE key > ? AND key < ?", segments)
     return kept
 
 
@@ -195,7 +357,7 @@ def may_be_blocked(connection: apsw.Connection, holders: Holders, sql: str) -> b
 
     This is a rule of replay. It depends only on the SQL text, the schema and the records.
     """
-    tables = {table for holder in holders.values() for table in holder.held}
+    tables = {table for holder in holders.values() for table in holder.tables}
     if traits(sql).verb not in DML:
         return not tables.isdisjoint(redefined_names(sql))
     target = target_table(sql)

@@ -16,6 +16,13 @@ from ..entry import Row, SQLiteValue, pack
 from ..service_tables import INVERTED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 
+_UNIQUE_INDEXES = 'SELECT name, origin, partial FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
+_ACTING_CHILDREN = """
+    SELECT 1 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS reference
+    WHERE child.type = 'table' AND (child.sql LIKE '%ON%DELETE%' OR child.sql LIKE '%ON%UPDATE%')
+    AND reference."table" = ? COLLATE NOCASE AND (on_delete, on_update) <> ('NO ACTION', 'NO ACTION') LIMIT 1
+"""
+
 
 class Unique(NamedTuple):
     """A unique index. Each of the ``expressions`` is NULL for a row that the index leaves out.
@@ -42,6 +49,9 @@ class TableKeys:
     - ``parents`` holds each table to which this one refers, the referring columns, and the parent's if named.
     - ``automatic`` is the INTEGER PRIMARY KEY, if there is one. ``reservable`` says that it has AUTOINCREMENT, and
       that the table has no ON CONFLICT clause.
+    - ``unique_columns`` are those whose change can make a row collide with another.
+    - ``is_plain`` says that the table has no triggers, no ON CONFLICT clause, and only deferred foreign keys.
+    - ``cascades`` says that a foreign key acts at once if a row is deleted, or if a unique value changes.
     """
 
     name: str
@@ -55,6 +65,14 @@ class TableKeys:
     has_rowid: bool
     has_triggers: bool
     ignores_collisions: bool
+    unique_columns: frozenset[str]
+    has_immediate_parents: bool
+    is_plain: bool
+    cascades: bool
+
+    def is_isolated(self, *, rekeys: bool) -> bool:
+        """Return whether a write depends on no rows but its own. One that ``rekeys`` deletes or changes a key."""
+        return self.is_plain and not (rekeys and self.cascades)
 
     @property
     def is_named_by_rowid(self) -> bool:
@@ -63,7 +81,11 @@ class TableKeys:
 
     def identify(self, row: Sequence[Any]) -> Row:
         """Return the values that name a row."""
-        return self.pick(row, self.identity.expressions)
+        return tuple([row[place] for place in self._identity_places])
+
+    @cached_property
+    def _identity_places(self) -> list[int]:
+        return [*map(self.columns.index, self.identity.expressions)]
 
     def pick(self, row: Sequence[Any], columns: Sequence[str]) -> Row:
         """Return the values of some columns of a row."""
@@ -111,14 +133,16 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
     described = query("SELECT name, pk FROM pragma_table_info(?)")
     columns = [quoted(name) for name, _ in described]
-    identity, uniques = None, []
-    for name, origin in query('SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'):
+    identity, uniques, unique_columns = None, [], set[str]()
+    for name, origin, partial in query(_UNIQUE_INDEXES):
         parts = query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name)
         unique = _unique(name, [(column, _key_of(connection, each)) for column, each in parts], sql_of.get(name))
         if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
             identity = unique
         else:
             uniques.append(unique)
+            indexed = {quoted(column or "") for column, _ in parts}
+            unique_columns.update(columns if partial or not indexed.issubset(columns) else indexed)
     automatic = None if identity else next((name for name, primary in described if primary), None)
     if identity is None:
         identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
@@ -129,6 +153,9 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))
     ]
     words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
+    has_triggers = any(kind == "trigger" and not name.startswith(INVERTED) for kind, name, _ in definitions)
+    resolves_conflicts = ("ON", "CONFLICT") in pairwise(words)
+    has_immediate_parents = words.count("REFERENCES") > [*pairwise(words)].count(("INITIALLY", "DEFERRED"))
     return TableKeys(
         table,
         columns,
@@ -137,10 +164,14 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         uniques,
         [parent for parent in parents if set(parent[1]) <= set(columns)],
         automatic,
-        reservable="AUTOINCREMENT" in words and ("ON", "CONFLICT") not in pairwise(words),
+        reservable="AUTOINCREMENT" in words and not resolves_conflicts,
         has_rowid=not kinds[0][0],
-        has_triggers=any(kind == "trigger" and not name.startswith(INVERTED) for kind, name, _ in definitions),
+        has_triggers=has_triggers,
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
+        unique_columns=frozenset(unique_columns),
+        has_immediate_parents=has_immediate_parents,
+        is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),
+        cascades=bool(query(_ACTING_CHILDREN)),
     )
 
 

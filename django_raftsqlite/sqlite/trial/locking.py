@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from itertools import islice, takewhile
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import apsw
 
 from ..determinism.connections import Connection
-from ..entry import Footprint, Pinned, Result, Row, RowLock, Statement, result_digest
+from ..entry import Footprint, Result, Row, RowLock, RowNames, Statement
 from ..errors import StatementError, convert_error
 from ..replay.digest import Recorder
 from ..replay.execution import run
@@ -32,7 +33,9 @@ from ..replay.row_locks import (
 from ..sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
 from ..sql.selects import KeyedSelect, parse_locking_select, tables_read
 from ..sql.table_keys import TableKeys
-from ..text import DDL, has_keyword, masked, quoted, target_table, traits
+from ..text import DDL, has_keyword, masked, target_table, traits
+from . import settled
+from .pinned_rows import footprint
 from .touched_rows import KeysOf, Reference, TouchedRows
 
 _VERB = re.compile(r"\b(INSERT|UPDATE)\b(\s+OR\s+\w+)?", re.IGNORECASE)
@@ -58,7 +61,8 @@ class Locking:
     """The runner of one trial's statements, if the transaction takes row locks or others have published some.
 
     After Blocked, a write may be partly done, and the trial must be rolled back. ``undid_changes`` becomes true when
-    this class has rolled changes back to a savepoint of its own.
+    this class has rolled changes back to a savepoint of its own. With ``all_rows``, even large statements lock their
+    rows one by one. They also do if they may meet another transaction's locks.
     """
 
     def __init__(
@@ -71,13 +75,16 @@ class Locking:
         others = [holder for name, holder in holders.items() if name != locker.transaction]
         self._holders = holders if others else {}
         # Only the rows of tables in which others hold or await a lock are compared one by one.
-        self._contended = {table for holder in others for table in holder.held}
+        self._contended = {table for holder in others for table in holder.tables}
         self._contended |= {holder.wanted.table for holder in others if holder.wanted}
+        self._keyed = {table for holder in others for table in holder.tables if holder.modes_in(table) & KEY}
         mine = holders.get(locker.transaction)
         self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
         self._references: list[Reference] = []
         self._referring: list[RowLock] = []
-        self.undid_changes = False
+        self._settled_references: list[bytes] = []
+        self._assigned: defaultdict[str, set[int]] = defaultdict(set)  # the columns that each SQL text has changed
+        self.undid_changes = self.all_rows = False
 
     def run(self, statement: Statement) -> Result:
         """Run a statement. Raises Blocked, and the exceptions of APSW and of user functions."""
@@ -94,11 +101,17 @@ class Locking:
             return self._select(statement)
         return run(self._connection, statement)
 
+    def refers_from(self, encoded: bytes) -> None:
+        """Record the settled rows that got references, as ``settled.WRITE_ROWS`` names them."""
+        self._settled_references.append(encoded)
+
     def check_references(self) -> None:
         """Raise Blocked if another transaction has deleted or locked a row to which the trial wrote a reference.
 
         Even a transaction that takes no locks keeps the rows of those writes while it waits.
         """
+        for encoded in self._settled_references if self._keyed else ():
+            self._wait_for(settled.parents(self._connection, self._keys_of, encoded, self._keyed))
         parents = (each.parent for each in self._references if each.remains(self._connection))
         self._wait_for(parents, () if self._locker.takes_locks else self._referring)
 
@@ -111,27 +124,36 @@ class Locking:
             if convert_error(error).code in _COLLISIONS and self._connection.in_transaction:
                 self._wait_for_colliding(statement)
             raise
-        repeated = statement.expect is not None  # The author then has the footprint, and only compares its digest.
-        locks = touched.locks(deletes=traits(statement.sql).verb == "DELETE") if self._holders or not repeated else []
         if self._holders:
+            locks = touched.locks()
             new = {row.lock for row in touched.rows if row.operation == "INSERT"}
             self._acquire(locks, new)
-            if references := [each for each in touched.references(self._contended) if self._blockers(each.parent)]:
+            if references := [each for each in touched.references(self._keyed) if self._blockers(each.parent)]:
                 self._references += references
                 # The statement will run again, and may then get other rowids.
                 numbered = new.intersection(row.lock for row in touched.rows if row.table.is_named_by_rowid)
                 self._referring += [lock for lock in locks if lock not in numbered]
             if _may_skip_rows(statement.sql, self._keys_of(target)):
                 self._wait_for_colliding(statement, set(locks))
-        if takes_locks and repeated:
-            result.footprint = Footprint((), touched.digest(), None)
-        elif takes_locks:
-            result.footprint = Footprint(locks, touched.digest(), touched.pinned(target, result.rowcount))
+        if not takes_locks:
+            return result
+        if statement.expect is None or (touched.is_large and self.all_rows):
+            most_parameters = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
+            result.footprint = footprint(touched, result.rowcount, self._assigned[statement.sql], most_parameters)
+        else:  # The author has the footprint, and only compares its digest.
+            result.footprint = Footprint(digest=touched.digest())
         return result
 
     def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
-        touched = TouchedRows(self._connection, self._keys_of)
-        return touched.record(lambda: run(self._connection, statement), statement.sql, self._recorder.shadow), touched
+        all_rows = self.all_rows or (bool(self._holders) and self._may_meet_locks(statement.sql))
+        touched = TouchedRows(self._connection, self._keys_of, statement.sql, all_rows=all_rows)
+        return touched.record(lambda: run(self._connection, statement), self._recorder.shadow), touched
+
+    def _may_meet_locks(self, sql: str) -> bool:
+        table = self._keys_of(target_table(sql))
+        if table is None or table.has_triggers or table.cascades:
+            return True
+        return table.name in self._contended or any(parent in self._keyed for parent, _, _ in table.parents)
 
     def _wait_for_colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> None:
         """Raise Blocked if a write collided with a row that another transaction has changed or deleted.
@@ -178,15 +200,16 @@ class Locking:
         if select is None or not tables or len(tables) < len(named):
             locks = self._tables_read(statement)
             self._acquire(locks)
-            result, checks = run(self._connection, statement), [self._check("SELECT 1", [])]
+            result, existing = run(self._connection, statement), []
         else:
             result, rows = self._select_with_keys(KeyedSelect(select, tables), statement)
             mode = LOCKED if select.no_key else LOCKED | KEY
             locks = [RowLock(table.name, table.identity.key(key), mode) for table, key in rows]
             self._acquire(locks)
-            checks = list(self._checks(tables.values(), rows))
+            names = (RowNames(each.name, [key for table, key in rows if table is each]) for each in tables.values())
+            existing = [each for each in names if each.keys]
         if self._locker.takes_locks:
-            result.footprint = Footprint(locks, b"", checks)
+            result.footprint = Footprint(locks, quick=True, existing=existing)
         return result
 
     def _tables_read(self, statement: Statement) -> list[RowLock]:
@@ -218,9 +241,9 @@ class Locking:
         """
         select, names = keyed.select, {table.name for table in keyed.tables.values()}
         others = [holder for name, holder in self._holders.items() if name != self._locker.transaction]
-        spare = sum(len(holder.held.get(name, ())) + 1 for holder in others for name in names)
+        spare = sum(min(holder.count_in(name), MAX_KEYS) + 1 for holder in others for name in names)
         needed = None if select.limit is None else select.offset + select.limit
-        none_is_free = any(WHOLE in holder.held.get(name, ()) for holder in others for name in names)
+        none_is_free = any(holder.mode_of(name, WHOLE) for holder in others for name in names)
         locked: dict[tuple[str, Row], None] = {}
         while True:
             limit, known = None if needed is None else needed + spare, len(locked)
@@ -240,18 +263,6 @@ class Locking:
                 locked[alias, key] = None
                 return False
         return True
-
-    def _checks(self, tables: Iterable[TableKeys], rows: list[tuple[TableKeys, Row]]) -> Iterator[Pinned]:
-        """Yield the queries by which a rebase sees that the locked rows are unchanged."""
-        for table in tables:
-            keys = iter({key: None for each, key in rows if each is table})
-            while some := list(islice(keys, MAX_KEYS)):
-                order = ", ".join(table.identity.expressions)
-                sql = f"SELECT * FROM {quoted(table.name)} WHERE {table.among(len(some))} ORDER BY {order}"
-                yield self._check(sql, [value for key in some for value in key])
-
-    def _check(self, sql: str, parameters: list[Any]) -> Pinned:
-        return Pinned(sql, parameters, result_digest(0, run(self._connection, Statement(sql, parameters, 0, 0))))
 
     def _whole(self, candidates: Iterable[str]) -> list[RowLock]:
         """Return a lock on each of the names that is a table."""

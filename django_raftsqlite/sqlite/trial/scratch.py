@@ -26,6 +26,7 @@ from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
 from ..text import DDL, DEFINING, DML, QUERIES, target_table, traits
+from . import settled
 from .locking import Locker, Locking
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
@@ -185,10 +186,10 @@ class Scratch:
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
             raise StatementError(apsw.SQLITE_ERROR, "no trial transaction is active")
-        self._prepare_recording(statement.sql, verb)
         try:
-            if self._reached is not None and (verb in DML or verb in DEFINING):
-                self._reached.note(statement.sql, verb)
+            if not verb and self._locking is not None:
+                return self._run_settled(statement, self._locking)
+            self._prepare_recording(statement.sql)
             return self._run(statement)
         except Blocked:
             raise
@@ -206,7 +207,23 @@ class Scratch:
             if self._changed_schema and verb not in QUERIES:
                 self._keys.clear()
 
-    def _prepare_recording(self, sql: str, verb: str) -> None:
+    def _run_settled(self, command: Statement, locking: Locking) -> Result:
+        def prepare(sql: str) -> None:
+            self._recorder.check_size()
+            self._prepare_recording(sql)
+
+        match command.sql, command.parameters:
+            case settled.HASH_ROWS, [bytes(names)]:
+                return settled.hash_rows(self._connection, self._keys_of, names)
+            case settled.WRITE_ROWS, [bytes(statements), bytes(referring)]:
+                locking.refers_from(referring)
+                return settled.write_rows(self._connection, self._keys_of, statements, prepare)
+            case settled.RECORD_ALL_ROWS, _:
+                locking.all_rows = True
+        return Result()
+
+    def _prepare_recording(self, sql: str) -> None:
+        verb = traits(sql).verb
         if verb in DDL:
             self._changed_schema = True
             self._record_no_more()
@@ -217,6 +234,8 @@ class Scratch:
             self._disturbed = True
         elif self._records and not self._recorder.recording and verb in DML:
             self._recorder.start(MAX_MEMORY_BYTES)
+        if self._reached is not None and (verb in DML or verb in DEFINING):
+            self._reached.note(sql, verb)
 
     def _run(self, statement: Statement) -> Result:
         table = self._keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None

@@ -1,4 +1,4 @@
-"""The rows that one statement writes on scratch, and a statement that makes exactly the same changes again."""
+"""The rows that one statement writes on scratch, with their locks and a digest of their changes."""
 
 from __future__ import annotations
 
@@ -14,17 +14,24 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ..entry import Pinned, Result, Row, RowLock, new_packer, pack, result_digest
+from ..entry import Result, Row, RowLock, new_packer, pack
+from ..replay import row_locks
 from ..replay.digest import MAX_MEMORY_BYTES
-from ..replay.row_locks import CHANGED, KEY, LOCKED, MAX_KEYS, WHOLE
+from ..replay.row_locks import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.table_digest import hash_tables, stored_values
 from ..service_tables import IN_COMMIT_ORDER, INVERTED
-from ..sql.table_keys import TableKeys, values_clause
-from ..text import folded, quoted, target_table
+from ..sql.table_keys import TableKeys
+from ..text import folded, quoted, target_table, traits
 
 KeysOf = Callable[[str], TableKeys | None]
 
+LARGE_ROWS = 1000
+"""The number of rows above which a statement is *large*. Its rows are read only if somebody needs them."""
+MAX_LARGE_BYTES = 32 * 1024 * 1024
+"""The most memory that the rows of a large statement may take. Above that, their tables are locked."""
+
 _ROWIDS_PER_QUERY = 10_000
+_VALUE_MODE = LOCKED | CHANGED | UNIQUE_VALUE
 
 
 @dataclass(slots=True)
@@ -46,11 +53,17 @@ class TouchedRow:
         """The columns that an UPDATE changed."""
         return {self.table.columns[place] for place in self.replaced}
 
+    def sets(self, columns: list[str]) -> bool:
+        """Return whether the statement gave the row a new reference in the ``columns`` of a foreign key."""
+        is_new = self.operation == "INSERT" or not self.changed.isdisjoint(columns)
+        return is_new and None not in self.table.pick(self.values, columns)
+
     @property
     def lock(self) -> RowLock:
         """The lock on the row itself. As on PostgreSQL, a change of a unique column makes references wait."""
         table = self.table
-        rekeyed = self.replaced and any(self.changed.intersection(unique.expressions) for unique in table.uniques)
+        changed = self.changed if self.replaced and table.uniques else None
+        rekeyed = changed and any(changed.intersection(unique.expressions) for unique in table.uniques)
         mode = LOCKED | CHANGED | (KEY if rekeyed or self.operation == "DELETE" else 0)
         return RowLock(table.name, table.identity.key(table.identify(self.values)), mode)
 
@@ -79,26 +92,40 @@ class TouchedRows:
     SQLite's session extension misses an UPDATE that changes no value. The update hook misses tables without rowids,
     and the rows that OR REPLACE deletes. So both are used, unless the statement can only add rows.
 
-    ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables.
+    ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables. The rows
+    of a statement that ``is_large`` are read only with ``all_rows``, which does not affect its digest. New notices
+    take no locks, and are in ``notices`` instead.
     """
 
-    def __init__(self, connection: apsw.Connection, keys_of: KeysOf) -> None:
+    def __init__(self, connection: apsw.Connection, keys_of: KeysOf, sql: str, *, all_rows: bool) -> None:
         self._connection = connection
         self._keys_of = keys_of
+        self._sql = sql
+        self._all_rows = all_rows
+        self._most_rows = row_locks.MAX_ROWS if all_rows else LARGE_ROWS
+        self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
+        self.target = keys_of(target_table(sql))
+        self.is_large = self.is_abridged = False
+        self.notices: list[TouchedRow] = []
         self._rowids: dict[tuple[str, int], None] = {}
         self._written: set[str] = set()
         self._digest = hashlib.blake2b(digest_size=16)
         self._is_recorded = True
+        self._locks: list[RowLock] | None = None
         self._pack = new_packer().pack
         self.rows: list[TouchedRow] = []
         self.tables: set[str] = set()
         self._all_rowids: defaultdict[str, array[int]] = defaultdict(lambda: array("q"))
 
-    def record(self, run: Callable[[], Result], sql: str, shadow: frozenset[str]) -> Result:
-        """Run the write ``sql`` by calling ``run``. Changes of the ``shadow`` tables are left out."""
-        target = self._keys_of(target_table(sql))
-        if _only_adds_rows(sql, target):
-            return self._watch(run, target, shadow, None)
+    @property
+    def wrote(self) -> bool:
+        """Whether the statement wrote any row."""
+        return bool(self._written)
+
+    def record(self, run: Callable[[], Result], shadow: frozenset[str]) -> Result:
+        """Run the write by calling ``run``. Changes of the ``shadow`` tables are left out."""
+        if _only_adds_rows(self._sql, self.target):
+            return self._watch(run, shadow, None)
 
         def is_recorded(table: str) -> bool:
             if table.startswith(INVERTED):
@@ -111,24 +138,21 @@ class TouchedRows:
             session.config(apsw.SQLITE_SESSION_OBJCONFIG_SIZE, True)
             session.table_filter(is_recorded)
             session.attach()
-            return self._watch(run, target, shadow, session)
+            return self._watch(run, shadow, session)
 
-    def _watch(
-        self,
-        run: Callable[[], Result],
-        target: TableKeys | None,
-        shadow: frozenset[str],
-        session: apsw.Session | None,
-    ) -> Result:
+    def _watch(self, run: Callable[[], Result], shadow: frozenset[str], session: apsw.Session | None) -> Result:
         rowids, all_rowids, recording = self._rowids, self._all_rowids, session
+        most_rows, most_bytes = max(self._most_rows, LARGE_ROWS), MAX_MEMORY_BYTES
 
         def changed(_action: int, _schema: str, table: str, rowid: int) -> None:
-            nonlocal recording
+            nonlocal recording, most_bytes
             all_rowids[table].append(rowid)
-            if len(rowids) <= MAX_KEYS and table not in shadow:
+            if len(rowids) <= most_rows and table not in shadow:
                 rowids[table, rowid] = None
-            if recording is not None and recording.memory_used > MAX_MEMORY_BYTES:
-                recording.enabled, recording = False, None
+            if recording is not None and recording.memory_used > most_bytes:
+                self._is_recorded, most_bytes = False, self._most_bytes
+                if recording.memory_used > most_bytes:
+                    recording.enabled, recording = False, None
 
         self._connection.set_update_hook(changed)
         try:
@@ -136,26 +160,51 @@ class TouchedRows:
         finally:
             self._connection.set_update_hook(None)
         self._written.update(map(folded, all_rowids))
-        self._collect(session, target, result.rowcount)
+        self._collect(session, result.rowcount)
         return result
 
-    def _collect(self, session: apsw.Session | None, target: TableKeys | None, rowcount: int) -> None:
-        fits = session is None or (session.enabled and session.changeset_size <= MAX_MEMORY_BYTES)
-        try:
-            rows = self._read(session) if fits and max(len(self._rowids), rowcount) <= MAX_KEYS else None
-        except (UnicodeDecodeError, apsw.SQLError):
-            rows = None
-        if rows is None or (target is not None and not target.has_rowid and len(rows) < rowcount):
-            self.tables = set(filter(self._keys_of, self._written))
-            if session is not None and session.enabled:
-                session.changeset_stream(self._digest.update)
-            else:
-                self._is_recorded = False
+    def _collect(self, session: apsw.Session | None, rowcount: int) -> None:
+        count = max(len(self._rowids), rowcount)
+        fits = self._is_recorded and count <= LARGE_ROWS
+        if fits and (rows := self._named_rows(session, rowcount, MAX_MEMORY_BYTES)) is not None:
+            self._keep(rows)
+            # Sort the rows, since the statement's pinned form may write them in another order.
+            changes = (
+                (row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows
+            )
+            self._digest.update(b"".join(sorted(map(self._pack, changes))))
             return
-        self.rows = [row for row in rows if (row.table.name, row.operation) != (IN_COMMIT_ORDER, "INSERT")]
-        # Sort the rows, since the statement's pinned form may write them in another order.
-        changes = ((row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows)
-        self._digest.update(b"".join(sorted(map(self._pack, changes))))
+        self.is_large = True
+        if session is not None and self._is_recorded:
+            session.changeset_stream(self._digest.update)
+        else:
+            self._is_recorded = False
+        may_fit = count <= row_locks.MAX_ROWS
+        if may_fit and self._all_rows and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
+            self._keep(rows)
+        else:
+            self.tables, self.is_abridged = self._tables_written(), may_fit and not self._all_rows
+
+    def _named_rows(self, session: apsw.Session | None, rowcount: int, most_bytes: int) -> list[TouchedRow] | None:
+        """Return all rows, or None if they take more than ``most_bytes`` or cannot be named."""
+        if session is not None and not (session.enabled and session.changeset_size <= most_bytes):
+            return None
+        try:
+            rows = self._read(session, most_bytes)
+        except (UnicodeDecodeError, apsw.SQLError):
+            return None
+        incomplete = (
+            rows is not None and self.target is not None and not self.target.has_rowid and len(rows) < rowcount
+        )
+        return None if incomplete else rows
+
+    def _keep(self, rows: list[TouchedRow]) -> None:
+        for row in rows:
+            is_notice = row.table.name == IN_COMMIT_ORDER and row.operation == "INSERT"
+            (self.notices if is_notice else self.rows).append(row)
+
+    def _tables_written(self) -> set[str]:
+        return set(filter(self._keys_of, self._written))
 
     def digest(self) -> bytes:
         """Return a hash that says which rows changed, from what and to what. Call before any further write.
@@ -166,11 +215,12 @@ class TouchedRows:
         digest = self._digest.copy()
         if not self._is_recorded:
             rowids = {folded(table): each for table, each in self._all_rowids.items()}
-            for table in sorted(self.tables & rowids.keys()):
+            tables = self._tables_written()
+            for table in sorted(tables & rowids.keys()):
                 digest.update(pack(table) + rowids[table].tobytes())
                 for row in self._remaining(table, rowids[table]):
                     digest.update(self._pack(row))
-            digest.update(hash_tables(self._connection, sorted(self.tables - rowids.keys())))
+            digest.update(hash_tables(self._connection, sorted(tables - rowids.keys())))
         return digest.digest()
 
     def _remaining(self, table: str, rowids: array[int]) -> Iterator[Row]:
@@ -180,7 +230,7 @@ class TouchedRows:
         for start in range(0, len(rowids), _ROWIDS_PER_QUERY):
             yield from self._connection.execute(sql, (str(rowids[start : start + _ROWIDS_PER_QUERY].tolist()),))
 
-    def _read(self, session: apsw.Session | None) -> list[TouchedRow] | None:
+    def _read(self, session: apsw.Session | None, most_bytes: int) -> list[TouchedRow] | None:
         """Return the rows in the order in which they were written, or None if they take too much memory."""
         changes: dict[tuple[str, Row], tuple[Any, str, bool]] = {}
         primary: dict[str, list[int]] = {}
@@ -195,7 +245,7 @@ class TouchedRows:
                 continue
             rowids = [(rowid,) for _, rowid in group]
             for found in self._connection.executemany(f"{table.select} WHERE _rowid_ = ?", rowids):
-                if (size := size + len(self._pack(found))) > MAX_MEMORY_BYTES:
+                if (size := size + len(self._pack(found))) > most_bytes:
                     return None
                 if session is None:
                     rows.append(TouchedRow(table, found, {}, "INSERT"))
@@ -212,13 +262,16 @@ class TouchedRows:
                 rows.append(_touched(table, now, values, operation, indirect))
         return rows
 
-    def locks(self, *, deletes: bool = False) -> list[RowLock]:
+    def locks(self) -> list[RowLock]:
         """Return the locks on the rows and on their unique values, or on their tables."""
-        locks = [RowLock(table, WHOLE, LOCKED | CHANGED | (KEY if deletes else 0)) for table in sorted(self.tables)]
+        if self._locks is not None:
+            return self._locks
+        mode = LOCKED | CHANGED | (KEY if self.tables and traits(self._sql).verb == "DELETE" else 0)
+        locks = self._locks = [RowLock(table, WHOLE, mode) for table in sorted(self.tables)]
         for row in self.rows:
             locks.append(row.lock)
             if row.table.uniques and row.operation != "DELETE":
-                locks += [RowLock(row.table.name, key, LOCKED | CHANGED) for key in row.table.unique_keys(row.values)]
+                locks += [RowLock(row.table.name, key, _VALUE_MODE) for key in row.table.unique_keys(row.values)]
         return locks
 
     def references(self, parents: set[str]) -> Iterator[Reference]:
@@ -226,39 +279,20 @@ class TouchedRows:
         for row in self.rows:
             for name, columns, referenced in row.table.parents:
                 parent = self._keys_of(name) if name in parents else None
-                if parent is not None and (row.operation == "INSERT" or not row.changed.isdisjoint(columns)):
-                    for key in self._identify(parent, referenced, row.table.pick(row.values, columns)):
-                        yield Reference(RowLock(name, parent.identity.key(key), KEY), row, columns)
+                if parent is not None and row.sets(columns):
+                    for lock in parent_locks(
+                        self._connection, parent, referenced, row.table.pick(row.values, columns)
+                    ):
+                        yield Reference(lock, row, columns)
 
-    def _identify(self, table: TableKeys, columns: list[str], values: Row) -> list[Row]:
-        """Return the name of the row that has ``values`` in ``columns``, which default to the primary key."""
-        if columns in ([], table.identity.expressions):
-            return [values]
+
+def parent_locks(connection: apsw.Connection, parent: TableKeys, columns: list[str], values: Row) -> list[RowLock]:
+    """Return the request for the row that has ``values`` in ``columns``, which default to the primary key."""
+    keys = [values]
+    if columns not in ([], parent.identity.expressions):
         condition = " AND ".join(f"{column} = ?" for column in columns)
-        return [table.identify(row) for row in self._connection.execute(f"{table.select} WHERE {condition}", values)]
-
-    def pinned(self, target: str, rowcount: int) -> list[Pinned] | None:
-        """Return a statement that names the rows and their new values, or none at all if no row was written.
-
-        Unlike the original, that statement is not affected by what others commit later. Return None if there is no
-        such statement, because triggers take part or the original both deleted and wrote rows.
-        """
-        table, rows = self._keys_of(target), [row for row in self.rows if not row.indirect]
-        if table is None or self.tables or len(rows) != rowcount:
-            return None
-        if not self._written:
-            return []
-        unnamed = not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows)
-        if not rows or table.has_triggers or unnamed:
-            return None
-        # UPDATE FROM goes by rowid, but rows that pass a unique value on must be written in their first order.
-        ordered = bool(table.uniques) and list(self._rowids) != sorted(self._rowids)
-        sql, columns = _rewritten(table, rows, upsert=ordered and "_rowid_" not in table.columns)
-        places = [*map(table.columns.index, columns)]
-        parameters = [row.values[place] for row in rows for place in places]
-        if not sql or len(parameters) > self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER):
-            return None
-        return [Pinned(sql, parameters, result_digest(0, Result(rowcount=rowcount)))]
+        keys = [parent.identify(row) for row in connection.execute(f"{parent.select} WHERE {condition}", values)]
+    return [RowLock(parent.name, parent.identity.key(key), KEY) for key in keys]
 
 
 def _only_adds_rows(sql: str, table: TableKeys | None) -> bool:
@@ -277,23 +311,3 @@ def _touched(table: TableKeys, now: Any, before: Any, operation: str, indirect: 
     replaced = {place: value for place, value in enumerate(before) if value is not apsw.no_change}
     changed = {place: value for place, value in replaced.items() if pack(value) != pack(now[place])}
     return TouchedRow(table, now, changed, operation, indirect)
-
-
-def _rewritten(table: TableKeys, rows: list[TouchedRow], *, upsert: bool) -> tuple[str, list[str]]:
-    """Return the SQL that writes ``rows``, or "", and the columns whose values are the parameters for each row."""
-    name, key, operations = quoted(table.name), table.identity.expressions, {row.operation for row in rows}
-    if "DELETE" in operations:
-        return f"DELETE FROM {name} WHERE {table.among(len(rows))}" if len(operations) == 1 else "", key
-    places = sorted({place for row in rows for place in row.replaced})
-    changed = [table.columns[place] for place in places] or table.columns[-1:]
-    if upsert or "INSERT" in operations:
-        columns = table.columns[table.stored]
-        sql = f"INSERT INTO {name} ({', '.join(columns)}) {values_clause(len(rows), len(columns))}"
-        if "UPDATE" in operations:
-            assigned = ", ".join(f"{column} = excluded.{column}" for column in changed)
-            sql += f" ON CONFLICT ({', '.join(key)}) DO UPDATE SET {assigned}"
-        return sql, columns
-    pairs = [f"{column} = _raftsqlite.column{number}" for number, column in enumerate(key + changed, 1)]
-    where = " AND ".join(f"{name}.{pair}" for pair in pairs[: len(key)])
-    source = f"({values_clause(len(rows), len(pairs))}) AS _raftsqlite"
-    return f"UPDATE {name} SET {', '.join(pairs[len(key) :])} FROM {source} WHERE {where}", key + changed

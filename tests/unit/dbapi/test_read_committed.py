@@ -128,7 +128,7 @@ def person(**values):
         (f"SELECT n FROM item WHERE id = 1 {FOR_UPDATE}", FIRST, 1),
         (JOINED, FIRST, 1),
         (f"SELECT DISTINCT n FROM item WHERE id = 1 {FOR_UPDATE}", SECOND, 1),
-        (MANY, SECOND, 1),
+        (MANY, "INSERT INTO item (id) VALUES (1000)", IntegrityError),
         ("DELETE FROM item WHERE id = 2", SECOND, 0),
         ("INSERT OR REPLACE INTO item (name) VALUES ('b')", SECOND, 0),
         ("DELETE FROM item WHERE id = 2", "INSERT INTO item (name) VALUES ('b')", 1),
@@ -164,6 +164,7 @@ def test_a_write_waits_for_the_holder_and_then_runs_on_the_new_state(site, held,
     ("held", "other"),
     [
         (FIRST, SECOND),
+        (MANY, SECOND),
         (FIRST, "INSERT INTO line (item) VALUES (1)"),
         (FIRST, "INSERT OR IGNORE INTO item (name) VALUES ('b')"),
         (FIRST, "UPDATE item SET n = raftsqlite_time() WHERE id = 2"),
@@ -493,10 +494,12 @@ def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, monkeypatch
         ("INSERT INTO keyless SELECT n + 2 FROM keyless", [(1,), (2,), (3,), (4,)]),
     ],
 )
+@pytest.mark.parametrize("most", [0, 10_000])
 def test_a_transaction_with_changes_too_large_to_record_lets_others_pass_and_waits_for_a_row(
-    site, monkeypatch, sql, left
+    site, monkeypatch, sql, left, most
 ):
     monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
+    monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", most)
     holder, large = site.begin(FIRST), site.begin(sql)
     waiter = site.start(large.execute, FIRST)
     assert not waiter.done()
@@ -515,6 +518,7 @@ def test_a_transaction_with_changes_too_large_to_record_lets_others_pass_and_wai
 )
 def test_changes_too_large_to_record_are_never_committed_with_other_rows_or_values(site, monkeypatch, sql):
     monkeypatch.setattr(touched_rows, "MAX_MEMORY_BYTES", 0)
+    monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 0)
     large = site.begin(sql)
     site.rows(FIRST)
     with pytest.raises(TransactionConflict):
@@ -599,7 +603,15 @@ def test_skip_locked_fills_its_slice_with_free_rows(site, rest, found):
     assert [number for (number,) in rows] == found
 
 
-@pytest.mark.parametrize(("held", "found"), [(FIRST, [(2,)]), ("UPDATE keyless SET n = 0", [(1,)]), (MANY, [])])
+@pytest.mark.parametrize(
+    ("held", "found"),
+    [
+        (FIRST, [(2,)]),
+        ("UPDATE keyless SET n = 0", [(1,)]),
+        (MANY, [(1,)]),
+        (f"SELECT DISTINCT n FROM item {FOR_UPDATE}", []),
+    ],
+)
 def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, held, found):
     site.rows(MANY)
     site.begin(held)
@@ -641,7 +653,7 @@ def test_row_locks_are_renewed_again_after_a_shortage(site, monkeypatch, error):
 
 
 def test_many_small_writes_add_up_to_a_lock_on_the_table(site, monkeypatch):
-    monkeypatch.setattr(row_locks, "MAX_KEYS", 1)
+    monkeypatch.setattr(row_locks, "MAX_ROWS", 1)
     holder = site.begin(FIRST, SECOND)
     site.rows("INSERT INTO line (item) VALUES (3)")
     waiter = site.start(site.connect().execute, "UPDATE item SET n = 5 WHERE id = 3")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from django_raftsqlite.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, Sequencer, Write
-from django_raftsqlite.sqlite.entry import Item, ItemKind
+from django_raftsqlite.sqlite.entry import Item, ItemKind, RequestId
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
 
 FOREVER = float("inf")
 
@@ -332,9 +333,10 @@ def test_only_the_holder_can_be_deferred() -> None:
     assert sequencer.holder is held and [waiting.id for waiting in sequencer.waiting()] == [b"L2"]
 
 
-def asked(name: str, *, deadline: float = FOREVER) -> Write:
+def asked(name: str, *, deadline: float = FOREVER, action: LockAction = LockAction.RENEW) -> Write:
     """What is asked of a lock."""
-    return Write(name.encode(), Item(ItemKind.LOCK, b"x"), False, "a", deadline)
+    item = Item(*SentLockRequest(LockRequest(action, name, bytes(16), 1000)).named(RequestId(bytes(16), 1), 1))
+    return Write(name.encode(), item, False, "a", deadline)
 
 
 def test_renewals_go_before_the_commit_of_whoever_holds_the_lease_and_not_without_one() -> None:
@@ -379,6 +381,16 @@ def test_for_locks_a_node_gives_the_lease_back_but_ends_no_transaction() -> None
     told = sequencer.wanted(0.0)
     assert told is not None and told.run(0.0) == RUN_SECONDS
     assert sequencer.wanted(0.0) is None
+
+
+def test_the_holder_is_told_once_more_if_a_request_for_a_lock_is_no_renewal() -> None:
+    sequencer = Sequencer()
+    sequencer.request_lease(lease("L1"))
+    sequencer.next_grant(0.0)
+    sequencer.submit(asked("renewal"))
+    assert not sequencer.wanted(0.0).urged
+    sequencer.submit(asked("taking", action=LockAction.TAKE))
+    assert sequencer.wanted(0.0).urged and sequencer.wanted(0.0) is None
 
 
 def test_a_silent_node_loses_the_lease_also_for_locks() -> None:

@@ -1,0 +1,63 @@
+"""The moment at which a busy transaction lets waiting writers pass."""
+
+from __future__ import annotations
+
+from math import inf
+
+from ...common.clock import monotonic
+
+WAIT_SECONDS = 0.1
+"""The time for which writers wait at least. Most transactions end sooner, and never step aside while busy."""
+WORK_FACTOR = 2
+"""How many times as long as its last pause and return took a transaction works before the next."""
+_COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
+_ABRIDGED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
+
+
+class Pace:
+    """The times by which a busy transaction spends most of its time on new work, and still lets others pass.
+
+    The thread that holds the Connection's lock owns the object.
+    """
+
+    def __init__(self) -> None:
+        self._awaited_since = inf
+        self._works_since = monotonic()
+        self._cost = 0.0
+        self._pause: float | None = None  # set from a pause until the return
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether other writers were waiting when the last statement ended."""
+        return self._awaited_since < inf
+
+    @property
+    def is_due(self) -> bool:
+        """Whether writers have waited long enough."""
+        return monotonic() - self._awaited_since >= WAIT_SECONDS and self.has_worked
+
+    @property
+    def has_worked(self) -> bool:
+        """Whether the transaction has worked long enough to pay for another pause."""
+        return monotonic() - self._works_since >= WAIT_SECONDS + WORK_FACTOR * self._cost
+
+    def answered(self, *, awaited: bool) -> None:
+        """Record whether the host's answer to a statement says that writers wait."""
+        self._awaited_since = min(self._awaited_since, monotonic()) if awaited else inf
+
+    def abridged(self, seconds: float) -> None:
+        """Record a large statement that a pause would have to run again."""
+        self._cost = max(self._cost, _ABRIDGED_FACTOR * seconds)
+
+    def paused(self, seconds: float) -> None:
+        """Record how long it took to step aside."""
+        self._pause, self._awaited_since = min(seconds, _COUNTED_PAUSE_SECONDS), inf
+
+    def rebased(self, seconds: float) -> None:
+        """Record how long it took to run the script again."""
+        if self._pause is not None:
+            self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()
+
+    def stayed(self) -> None:
+        """Record that the transaction could not step aside, so that it does not try again at once."""
+        self._works_since = monotonic()

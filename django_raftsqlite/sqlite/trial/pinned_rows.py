@@ -1,0 +1,100 @@
+"""The pinned form of a write: SQL that names the rows which the write changed, and their new values.
+
+Unlike the original, such a statement is not affected by what others commit later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ..entry import Footprint, Pinned, RowNames, SQLiteValue
+from ..sql.table_keys import TableKeys
+from ..text import quoted
+from .touched_rows import TouchedRow, TouchedRows
+
+
+def footprint(touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int) -> Footprint:
+    """Return the footprint of the write that ``touched`` has recorded.
+
+    ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The pinned
+    form sets all of these, so that a loop's statements keep one shape.
+    """
+    locks, digest, table = touched.locks(), touched.digest(), touched.target
+    rows = [row for row in touched.rows if not row.indirect]
+    if touched.notices and table is not None and len(touched.notices) == rowcount:
+        return Footprint(locks, digest, _pinned_insert(table, touched.notices, table.columns[1:]), quick=True)
+    if table is not None and not touched.wrote and not rowcount:
+        return Footprint(locks, digest, quick=True)
+    if doubt := _why_not_pinned(touched, rows, rowcount):
+        return Footprint(locks, digest, doubt=doubt, abridged=touched.is_abridged)
+    assert table is not None
+    assigned.update(place for row in rows for place in row.replaced)
+    changed = [table.columns[place] for place in sorted(assigned)]
+    rekeys = not table.unique_columns.isdisjoint(changed)
+    referring = _referring(table, rows)
+    ordered = rekeys and "_rowid_" not in table.columns  # rows that pass a unique value on must keep their order
+    is_isolated = len(rows) == len(touched.rows) and table.is_isolated(rekeys=rekeys or rows[0].operation == "DELETE")
+    if is_isolated and (ordered or not rekeys):
+        existing = [table.identify(row.values) for row in rows if row.operation != "INSERT"]
+        rows = [row for row in rows if row.replaced or row.operation != "UPDATE"]
+        pinned = _pinned(table, rows, changed, ordered=ordered) if rows else None
+        names = [RowNames(table.name, existing)] if existing else []
+        return Footprint(locks, digest, pinned, quick=True, existing=names, referring=referring)
+    pinned = _pinned(table, rows, changed or table.columns[-1:], ordered=ordered)
+    if touched.is_large or len(pinned.values) > most_parameters:
+        return Footprint(locks, digest, doubt=f"one statement changed many rows of {table.name}")
+    doubt = f"a foreign key of {table.name} is not deferred" if referring and table.has_immediate_parents else ""
+    return Footprint(locks, digest, pinned, doubt=doubt)
+
+
+def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int) -> str:
+    """Return the reason why no statement can name the rows of a write, or "" if one can."""
+    table = touched.target
+    if table is None:
+        return "it wrote to a view or a virtual table"
+    if table.has_triggers:
+        return f"{table.name} has triggers"
+    if touched.tables:
+        return f"one statement's rows of {table.name} were too many, too large or not known"
+    operations = {row.operation for row in rows}
+    unnamed = not table.is_named_by_rowid and any(None in table.identify(row.values) for row in rows)
+    if not rows or len(rows) != rowcount or unnamed or ("DELETE" in operations and len(operations) > 1):
+        return f"a statement replaced rows of {table.name}, or changed their primary keys"
+    return ""
+
+
+def _referring(table: TableKeys, rows: list[TouchedRow]) -> list[RowNames]:
+    """Return the rows that got a reference to a parent, for each foreign key."""
+    found = (
+        RowNames(table.name, [table.identify(row.values) for row in rows if row.sets(columns)], columns)
+        for _, columns, _ in table.parents
+    )
+    return [names for names in found if names.keys]
+
+
+def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool) -> Pinned:
+    """Return the statement that writes ``rows``. Unless it is ``ordered``, an UPDATE goes by rowid."""
+    name, key, operations = quoted(table.name), table.identity.expressions, {row.operation for row in rows}
+    if "DELETE" in operations:
+        before = f"DELETE FROM {name} WHERE ({', '.join(key)}) IN (SELECT * FROM ("
+        return Pinned(before, "))", len(key), 0, _values(table, rows, key))
+    if "UPDATE" not in operations:
+        return _pinned_insert(table, rows, table.columns[table.stored])
+    if ordered or "INSERT" in operations:
+        assignments = ", ".join(f"{column} = excluded.{column}" for column in changed)
+        after = f" ON CONFLICT ({', '.join(key)}) DO UPDATE SET {assignments}"
+        return _pinned_insert(table, rows, table.columns[table.stored])._replace(after=after)
+    pairs = [f"{column} = _raftsqlite.column{number}" for number, column in enumerate(key + changed, 1)]
+    where = " AND ".join(f"{name}.{pair}" for pair in pairs[: len(key)])
+    before, after = f"UPDATE {name} SET {', '.join(pairs[len(key) :])} FROM (", f") AS _raftsqlite WHERE {where}"
+    return Pinned(before, after, len(pairs), len(key), _values(table, rows, key + changed))
+
+
+def _pinned_insert(table: TableKeys, rows: list[TouchedRow], columns: list[str]) -> Pinned:
+    before = f"INSERT INTO {quoted(table.name)} ({', '.join(columns)}) "
+    return Pinned(before, "", len(columns), 0, _values(table, rows, columns))
+
+
+def _values(table: TableKeys, rows: list[TouchedRow], columns: Sequence[str]) -> list[SQLiteValue]:
+    places = [*map(table.columns.index, columns)]
+    return [row.values[place] for row in rows for place in places]

@@ -1,0 +1,78 @@
+"""The commands with which a transaction returns quickly after it has stepped aside.
+
+A transaction's *settled* writes are pinned, and their row locks are published. They run again without savepoints,
+footprints or tests of others' locks. Safety still does not rest on the locks: :data:`HASH_ROWS` first shows that the
+rows are as the transaction found them.
+
+Each command is a statement whose SQL is a comment, which no application can send to scratch, and whose parameters are
+encoded once. None enters the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Final
+
+from ..determinism.connections import Connection
+from ..entry import Result, RowLock, RowNames, Statement, make_statement, result_digest, unpack
+from ..replay.execution import RowHash, run
+from ..replay.table_digest import stored_values
+from ..sql.table_keys import TableKeys
+from ..text import quoted, target_table, traits
+from .touched_rows import KeysOf, parent_locks
+
+HASH_ROWS: Final = "-- check the locked rows"
+"""The command that returns a hash of all columns of some rows. Its parameter is a list of RowNames."""
+WRITE_ROWS: Final = "-- repeat the settled writes"
+"""The command that runs pinned statements. Its parameters are those, and the RowNames that got references."""
+RECORD_ALL_ROWS: Final = "-- record all rows"
+"""The command after which even large statements get complete footprints."""
+
+WRITTEN: Final = result_digest(0, Result())
+"""The digest of the result of :data:`WRITE_ROWS`, if each statement gave its own."""
+
+
+def hash_rows(connection: Connection, keys_of: KeysOf, encoded: bytes) -> Result:
+    """Run :data:`HASH_ROWS`."""
+    digest = RowHash()
+    for table, names in _tables(keys_of, encoded):
+        columns = f"{', '.join(table.identity.expressions)}, {stored_values(connection, table.name)}"
+        digest.add(connection.executemany(_select(table, columns), names.keys))
+    return Result(rows=[digest.row()])
+
+
+def write_rows(connection: Connection, keys_of: KeysOf, encoded: bytes, prepare: Callable[[str], object]) -> Result:
+    """Run :data:`WRITE_ROWS`. ``prepare`` is called with the SQL of each statement before it runs."""
+    for statement in statements_of(encoded):
+        table = keys_of(target_table(statement.sql))
+        if table is None or not table.is_isolated(rekeys=traits(statement.sql).verb == "DELETE"):
+            return Result(rowcount=0)  # the schema has changed
+        prepare(statement.sql)
+        if result_digest(0, run(connection, statement)) != statement.expect:
+            return Result(rowcount=0)
+    return Result()
+
+
+def statements_of(encoded: bytes) -> Iterator[Statement]:
+    """Yield the statements in the first parameter of :data:`WRITE_ROWS`."""
+    return map(make_statement, unpack(encoded))
+
+
+def parents(connection: Connection, keys_of: KeysOf, encoded: bytes, tables: Collection[str]) -> Iterator[RowLock]:
+    """Yield a request for each row of ``tables`` to which the rows in the second parameter of WRITE_ROWS refer."""
+    for table, names in _tables(keys_of, encoded):
+        for name, columns, referenced in table.parents:
+            if columns == names.columns and name in tables and (parent := keys_of(name)) is not None:
+                for values in dict.fromkeys(connection.executemany(_select(table, ", ".join(columns)), names.keys)):
+                    yield from parent_locks(connection, parent, referenced, values)
+
+
+def _tables(keys_of: KeysOf, encoded: bytes) -> Iterator[tuple[TableKeys, RowNames]]:
+    for names in map(RowNames._make, unpack(encoded)):
+        if (table := keys_of(names.table)) is not None:
+            yield table, names
+
+
+def _select(table: TableKeys, columns: str) -> str:
+    named = " AND ".join(f"{column} = ?" for column in table.identity.expressions)
+    return f"SELECT {columns} FROM {quoted(table.name)} WHERE {named}"

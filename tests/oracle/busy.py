@@ -1,0 +1,95 @@
+"""Busy transactions: they step aside after every statement, with limits so low that a few rows take every path.
+
+The functions run in the clients' processes. A test can also switch off one of the protections that such a
+transaction needs, to see that the comparison notices.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from random import Random
+from unittest import mock
+
+from django.db import connection, transaction
+from django.db.models import F
+
+from django_raftsqlite import TransactionConflict
+from django_raftsqlite.dbapi import read_committed
+from django_raftsqlite.dbapi.script import Step
+from django_raftsqlite.dbapi.settling import merging, parts
+from django_raftsqlite.sqlite.trial import locking, touched_rows
+
+from .models import Product
+
+_same = Step.same
+FAULTS = {
+    "a return skips its check": (
+        Step,
+        "same",
+        lambda step, outcome: isinstance(step, parts.Part) or _same(step, outcome),
+    ),
+    "a COMMIT forgets its parents": (locking.Locking, "refers_from", lambda *_: None),
+    "merged statements go by rowid": (
+        parts,
+        "merged",
+        lambda writes: merging.merged(sorted(writes, key=lambda write: (write[1][:4], str(write[1].values[0])))),
+    ),
+}
+
+_patches = ExitStack()
+
+
+def lower_limits(seed: int, fault: str | None) -> None:
+    """Choose this process's limits for a seed."""
+    random = Random(f"limits {seed}")
+    changes = [
+        (parts, "FREEZE_AT", random.choice([1, 3, 500])),
+        (merging, "MAX_ROWS", random.choice([2, 100])),
+        (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
+        (read_committed, "WORK_UNIT", random.choice([1, 100])),
+        (read_committed, "JOB_WORK", 1),
+    ]
+    _patches.close()
+    for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:
+        _patches.enter_context(mock.patch.object(owner, name, value))
+
+
+def step_aside() -> None:
+    """Let the open transaction, if any, step aside as it does when writers have waited for long enough."""
+    driver = connection.connection
+    with driver.lock:
+        if driver.transaction is not None:
+            driver.transaction._pause_if_certain()
+
+
+def hold(seed: int) -> None:
+    """Begin a transaction that locks all products in some way, and steps aside."""
+    transaction.set_autocommit(False)
+    products = Product.objects.all()
+    Random(f"hold {seed}").choice(
+        [
+            lambda: list(products.select_for_update().values("pk")),
+            lambda: products.update(amount=F("amount")),
+            lambda: [products.filter(pk=pk).update(amount=9) for pk in (2, 3, 1)],
+        ]
+    )()
+    step_aside()
+
+
+def intrude(seed: int) -> None:
+    """Change a product as if its lock had been lost."""
+    random = Random(f"intrude {seed}")
+    with mock.patch.object(locking, "blockers", lambda *_: []):
+        Product.objects.filter(pk=random.randint(1, 3)).update(**{random.choice(["label", "amount"]): 77})
+
+
+def conflicts() -> bool:
+    """Commit the transaction of :func:`hold`, and return whether that has failed."""
+    try:
+        transaction.commit()
+    except TransactionConflict:
+        transaction.rollback()
+        return True
+    finally:
+        transaction.set_autocommit(True)
+    return False

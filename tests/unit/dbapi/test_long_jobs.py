@@ -1,0 +1,302 @@
+"""A busy read committed transaction beside other writers: who passes, what is locked, and who fails."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from django_raftsqlite.dbapi import read_committed, row_claim, script
+from django_raftsqlite.dbapi.settling import pace, parts
+from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.waiting import warning
+from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
+from django_raftsqlite.node.api import Urgency
+from django_raftsqlite.node.apply.session import LocalSession
+from django_raftsqlite.node.cluster.turn_timer import TurnTimer
+from django_raftsqlite.sqlite.entry import decode_transaction
+from django_raftsqlite.sqlite.replay import row_locks
+from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.trial import locking, touched_rows
+from tests.support.deadlines import scaled
+from tests.support.nodes import eventually
+from tests.support.shortages import NO_THREAD, fails_once
+
+from .test_chores import VISIT, BusySite
+from .test_read_committed import FIRST, MANY, SECOND
+
+ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
+NOTICES = "CREATE TABLE raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """A site on which no transaction is ever idle for long enough to be asked to step aside."""
+    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
+    monkeypatch.setattr(TurnTimer, "_pause", 1000.0)
+    monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
+    monkeypatch.setattr(parts, "FREEZE_AT", 10)
+    with ExitStack() as stack:
+        yield BusySite(tmp_path / "db.sqlite3", stack, apply_timeout=scaled(5))
+
+
+@pytest.fixture
+def commits(monkeypatch):
+    """The statements of each COMMIT that a session sends."""
+    sent, commit = [], LocalSession.commit
+
+    def recorded(session, request, **options):
+        sent.append(decode_transaction(request.payload).statements)
+        return commit(session, request, **options)
+
+    monkeypatch.setattr(LocalSession, "commit", recorded)
+    return sent
+
+
+def begin(site, *statements, **options):
+    job = site.worker(**options)
+    for sql in ("BEGIN", *statements):
+        job.execute(sql).fetchall()
+    return job
+
+
+def paused(site, *statements, **options):
+    job = begin(site, *statements, **options)
+    job.transaction.step_aside(Urgency.IF_SAFE)
+    assert job.transaction.state is State.STEPPED_ASIDE
+    return job
+
+
+def work_until_done(job, sql, future):
+    """Repeat a statement until another thread's call has ended, and return how often it ran."""
+    count, deadline = 0, time.monotonic() + scaled(10)
+    while not future.done():
+        assert time.monotonic() < deadline, "the other thread does not pass"
+        job.execute(sql).fetchall()
+        count += 1
+    return count
+
+
+@pytest.mark.parametrize("around", [[], ["SAVEPOINT a", FIRST, "SAVEPOINT b"]], ids=["plain", "in savepoints"])
+def test_a_busy_job_lets_writers_add_rows_to_its_table_and_change_its_other_rows(site, around):
+    job, count = begin(site, *around, ADD), 1
+    for sql in (SECOND, "INSERT INTO item (n) VALUES (1)", "DELETE FROM item WHERE id = 3"):
+        count += work_until_done(job, ADD, visit := site.pool.submit(site.rows, sql))
+        visit.result()
+    assert site.rows("SELECT count(*) FROM item WHERE n = 7") == [(0,)]
+    job.commit()
+    assert site.rows("SELECT count(*) FROM item WHERE n = 7") == [(count,)]
+
+
+def test_a_busy_job_lets_a_request_for_a_lock_pass(site):
+    job, request = begin(site, ADD), LockRequest(LockAction.TRY, "report", bytes(16), 1000)
+    work_until_done(job, ADD, taken := site.pool.submit(site.node.request_lock, request, timeout=scaled(5)))
+    assert taken.result()[0]
+
+
+def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, monkeypatch, commits):
+    monkeypatch.setattr(row_claim, "RENEW_SECONDS", 0.01)
+    job = paused(site, FIRST)
+    waiter = site.start(site.connect().execute, FIRST)
+    job.execute(ADD).fetchall()
+    eventually(lambda: site.node.backend()._lease_queue.contested, "a renewal waits")
+    commits.clear()
+    for _ in range(300):
+        job.execute(ADD).fetchall()
+    assert not commits and not waiter.done()
+    job.commit()
+    waiter.result(scaled(5))
+
+
+def test_a_jobs_notices_neither_keep_its_turn_nor_get_ids_before_its_commit(site):
+    site.rows(NOTICES)
+    notify = "INSERT INTO raftsqlite_notices (channel, payload) VALUES ('{}', '')".format
+    job = begin(site, notify("job"))
+    count = work_until_done(job, notify("job"), site.pool.submit(site.rows, notify("visitor")))
+    job.commit()
+    assert site.rows("SELECT * FROM raftsqlite_notices") == [
+        (1, "visitor", ""),
+        *((n + 2, "job", "") for n in range(count + 1)),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("sql", "why"),
+    [
+        ("INSERT INTO page (body) VALUES ('text')", "page has triggers"),
+        ("INSERT INTO search (body) VALUES ('text')", "it wrote to a view or a virtual table"),
+        ("INSERT INTO part (line) VALUES (1)", "a foreign key of part is not deferred"),
+        ("UPDATE item SET id = 99 WHERE id = 3", "a statement replaced rows of item, or changed their primary keys"),
+        (MANY, "one statement's rows of item were too many, too large or not known"),
+        ("CREATE TABLE more (n)", "it has changed the schema"),
+        (f"INSERT INTO keyless VALUES ('{'x' * 100_000}')", "its statements or rows exceed 64 MiB"),
+        ("INSERT INTO keyless VALUES (zeroblob(100000))", "its statements or rows exceed 64 MiB"),
+    ],
+    ids=lambda text: text[:40],
+)
+def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says_why(
+    site, monkeypatch, caplog, sql, why
+):
+    monkeypatch.setattr("django_raftsqlite.dbapi.transaction.WARN_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr(warning, "WARN_AFTER_SECONDS", -1.0)
+    monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 100)
+    monkeypatch.setattr(script, "LIMIT", 100_000)
+    job = begin(site, sql)
+    visit = site.pool.submit(site.rows, VISIT)
+    eventually(lambda: job.execute("SELECT 1") and job.transaction._stays_because, "the job considers a pause")
+    assert not visit.done()
+    job.commit()
+    visit.result(scaled(5))
+    assert f"could not let them pass because {why}" in caplog.text
+
+
+def test_a_job_keeps_its_turn_if_it_asks_to(site):
+    job = begin(site)
+    job.keep_turn()
+    job.execute(ADD).fetchall()
+    visit = site.pool.submit(site.rows, VISIT)
+    eventually(lambda: site.node.backend()._lease_queue.wanted, "the visitor waits")
+    for _ in range(100):
+        job.execute(ADD).fetchall()
+    assert not visit.done()
+    job.commit()
+
+
+def test_a_job_without_a_thread_for_its_locks_keeps_its_turn_and_its_ids(site):
+    job = begin(site)
+    ((own,),) = job.execute(ADD).fetchall()
+    with fails_once(row_claim, "start_thread", NO_THREAD):
+        work_until_done(job, "SELECT 1 FROM item", visit := site.pool.submit(site.rows, ADD))
+    job.commit()
+    assert visit.result() == [(own + 1,)]
+
+
+def test_a_job_settles_its_script_before_that_outgrows_its_limit(site, monkeypatch):
+    monkeypatch.setattr(script, "LIMIT", 50_000)
+    monkeypatch.setattr(pace, "WORK_FACTOR", 0)
+    job = begin(site, *[ADD] * 300)
+    work_until_done(job, ADD, site.pool.submit(site.rows, VISIT))
+    job.commit()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO item (n) VALUES (?)",
+        "UPDATE item SET n = n + id % 2 WHERE id = ?",
+        "UPDATE item SET name = 'name ' || id WHERE id = ?",
+        "DELETE FROM item WHERE id = ?",
+    ],
+)
+def test_a_run_of_one_shape_is_committed_as_a_few_statements_in_any_order_of_its_rows(site, commits, sql):
+    site.rows(MANY)
+    job = begin(site)
+    job.executemany(sql, [(4 + n * 7 % 300,) for n in range(300)])
+    seen = job.execute("SELECT * FROM item").fetchall()
+    job.commit()
+    assert len(commits[-1]) <= 3
+    assert site.rows("SELECT * FROM item") == seen
+
+
+def test_a_pause_publishes_only_the_new_locks(site, commits):
+    job = paused(site, MANY)
+    for count in (1, 20):
+        for _ in range(count):
+            job.execute(ADD).fetchall()
+        job.transaction.step_aside(Urgency.IF_SAFE)
+        sizes = [len(value) for each in commits[-1] for value in each.parameters if isinstance(value, bytes)]
+        assert 0 < sum(sizes) < 1000
+
+
+@pytest.mark.parametrize(
+    "own", ["UPDATE item SET n = 1 WHERE id % 2", f"SELECT n FROM item WHERE id % 2 {FOR_UPDATE}"]
+)
+def test_two_tenants_change_thousands_of_rows_of_one_table_without_waiting_for_each_other(site, own):
+    site.rows(MANY)
+    site.rows(MANY)
+    odd = paused(site, own)
+    even = paused(site, "UPDATE item SET n = 2 WHERE id % 2 = 0")
+    waiters = [site.start(site.connect().execute, f"UPDATE item SET n = 3 WHERE id = {n}") for n in (2001, 2002)]
+    assert not any(waiter.done() for waiter in waiters)
+    even.commit()
+    site.rows("UPDATE item SET n = n + 1 WHERE id % 2 = 0 AND id <> 2002")
+    odd.commit()
+    assert [waiter.result(scaled(5)).rowcount for waiter in waiters] == [1, 1]
+    assert site.rows("SELECT DISTINCT n FROM item WHERE id % 2 = 0") == [(3,)]
+
+
+@pytest.mark.parametrize(("rows", "waits"), [(20, False), (21, True)])
+def test_a_table_is_locked_above_the_limit_of_rows_which_counts_no_unique_values_or_repeats(
+    site, monkeypatch, rows, waits
+):
+    monkeypatch.setattr(row_locks, "MAX_ROWS", 20)
+    job = paused(site, *(f"INSERT INTO item (name) VALUES ('{n}')" for n in range(rows)))
+    job.execute("UPDATE item SET n = 5 WHERE id > 3")
+    job.transaction.step_aside(Urgency.IF_SAFE)
+    assert site.start(site.connect().execute, FIRST).done() != waits
+    job.commit()
+
+
+def test_an_explicit_id_waits_for_the_jobs_new_row(site):
+    job = paused(site, MANY)
+    waiter = site.start(site.connect().execute, "INSERT INTO item (id) VALUES (500)")
+    job.commit()
+    assert isinstance(waiter.exception(scaled(5)), IntegrityError)
+
+
+def test_a_rollback_into_the_settled_part_frees_its_rows_and_sends_none_of_them(site):
+    job = paused(site, FIRST, "SAVEPOINT a", SECOND, MANY)
+    waiter = site.start(site.connect().execute, SECOND)
+    job.execute("ROLLBACK TO a")
+    work_until_done(job, "SELECT 1 FROM item", waiter)
+    job.commit()
+    assert site.rows("SELECT n FROM item") == [(1,), (1,), (0,)]
+
+
+@pytest.mark.parametrize(
+    "own", ["UPDATE item SET n = n", "UPDATE item SET n = 5", f"SELECT id FROM item {FOR_UPDATE}"]
+)
+def test_a_quick_return_notices_a_change_of_any_column_even_if_the_locks_were_ignored(site, monkeypatch, own):
+    site.rows(MANY)
+    job = paused(site, own)
+    monkeypatch.setattr(locking, "blockers", lambda *_: [])
+    site.rows("UPDATE item SET name = 'changed' WHERE id = 700")
+    with pytest.raises(TransactionConflict):
+        job.commit()
+
+
+@pytest.mark.parametrize("children", [1, 1500])
+def test_a_commit_waits_for_the_parents_of_settled_rows(site, children):
+    site.rows(MANY)
+    job = paused(site, f"INSERT INTO line (item) SELECT id + 1 FROM item ORDER BY id LIMIT {children}")
+    holder = paused(site, "DELETE FROM item WHERE id = 2")
+    committing = site.start(job.commit)
+    assert not committing.done()
+    holder.commit()
+    assert isinstance(committing.exception(scaled(5)), IntegrityError)
+
+
+@pytest.mark.parametrize("job_waits_first", [True, False])
+def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch, job_waits_first):
+    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    job, short = paused(site, FIRST, *[ADD] * 20), paused(site, SECOND)
+    order = [(job, SECOND), (short, FIRST)][:: 1 if job_waits_first else -1]
+    waits = {each: site.start(each.execute, sql) for each, sql in order}
+    assert "deadlock detected" in str(waits[short].exception(scaled(5)))
+    waits[job].result(scaled(5))
+    job.commit()
+
+
+def test_until_all_members_know_segments_records_keep_their_old_form_and_a_large_job_its_turn(site, monkeypatch):
+    monkeypatch.setattr(read_committed, "read_protocol", lambda _: 7)
+    job = paused(site, *[ADD] * 20)
+    ((record,),) = site.rows("SELECT value FROM _raftsqlite_meta WHERE key GLOB '[rk][oe][wy]s *'")
+    assert len(row_locks.unpack(record)) == 9
+    job.execute(MANY)
+    visit = site.pool.submit(site.rows, SECOND)
+    eventually(lambda: job.execute("SELECT 1") and "older release" in job.transaction._stays_because, "it stays")
+    monkeypatch.undo()
+    work_until_done(job, ADD, visit)
+    job.commit()
