@@ -23,8 +23,7 @@ _TESTS: Final = frozenset({"startswith", "endswith", "find", "count", "search", 
 def advice(*, postgresql: bool) -> str:
     """Return what to write in place of a comparison."""
     instead = (
-        'If the code behind it uses only the ORM, write getattr(connection, "compatibility", connection.vendor) == '
-        '"postgresql".'
+        'Unless it guards raw SQL, write getattr(connection, "compatibility", connection.vendor) == "postgresql".'
         if postgresql
         else 'Write connection.vendor == "sqlite".'
     )
@@ -49,6 +48,8 @@ class Comparison(NamedTuple):
 
     def changes(self, *, postgresql: bool) -> bool:
         """Return whether a site from PostgreSQL, or else from SQLite, may get another result here."""
+        if ENGINE in self.names:
+            return False
         if not postgresql:
             matched = any("sqlite" in name for name in self.names)
             return self.subject == "ENGINE" and (not self.names or matched != self.matches)
@@ -58,14 +59,18 @@ class Comparison(NamedTuple):
 
 def changed_comparisons(source: Source, *, postgresql: bool) -> Iterator[Comparison]:
     """Yield the comparisons whose result may change, unless their lines show that they know this backend."""
-    lines = source.content.splitlines()
-    for node in source.nodes:
-        if (found := _comparison(node, source)) and found.changes(postgresql=postgresql):
-            parent = source.parents[found.node]
-            whole = parent if isinstance(parent, ast.BoolOp) else found.node
-            text = b" ".join(lines[whole.lineno - 1 : whole.end_lineno])
-            if not re.search(rb"raftsqlite|compatibility", text) and ENGINE not in found.names:
+    if b"ENGINE" in source.content or b"vendor" in source.content:
+        for node in source.nodes:
+            found = _comparison(node, source)
+            if found and found.changes(postgresql=postgresql) and not _is_reviewed(found.node, source):
                 yield found
+
+
+def _is_reviewed(node: ast.expr, source: Source) -> bool:
+    parent = source.parents[node]
+    whole = parent if isinstance(parent, ast.BoolOp) else node
+    text = b" ".join(source.content.splitlines()[whole.lineno - 1 : whole.end_lineno])
+    return b"raftsqlite" in text or b"compatibility" in text
 
 
 def _comparison(node: ast.AST, source: Source) -> Comparison | None:
@@ -133,14 +138,17 @@ class Unused(Enum):
 class Guards:
     """Knows which code the comparisons switch off, also through the project's functions and decorators."""
 
-    def __init__(self, sources: Iterable[Source]) -> None:
+    def __init__(self, sources: Iterable[Source], *, postgresql: bool) -> None:
         self._results: dict[str, bool] = {}
+        self._changed: set[str] = set()
         self._decorators: set[str] = set()
         functions = [(node, each) for each in sources for node in each.nodes if isinstance(node, ast.FunctionDef)]
         for function, source in functions:
             with suppress(RecursionError):
                 if (result := self._result(ast.Name(function.name), source)) is not None:
                     self._results[function.name] = result
+                    changed = {each.node for each in changed_comparisons(source, postgresql=postgresql)}
+                    self._changed |= {function.name} if changed.intersection(ast.walk(function)) else set()
         for function, source in functions:
             wrapped = [use for each in function.args.args[:1] for use in source.uses(each.arg)]
             calls = [use for use in wrapped if getattr(source.parents[use], "func", None) is use]
@@ -148,6 +156,12 @@ class Guards:
             with suppress(RecursionError):
                 if inside and all(self.unused(use, source) for use in inside):
                     self._decorators.add(function.name)
+
+    def changed_calls(self, source: Source) -> Iterator[tuple[ast.Call, bool]]:
+        """Yield the calls of the functions that return a changed comparison, each with its result here."""
+        for node in source.nodes:
+            if isinstance(node, ast.Call) and last_name(node) in self._changed and not _is_reviewed(node, source):
+                yield node, self._results[last_name(node)]
 
     def unused(self, node: ast.AST, source: Source, seen: frozenset[ast.AST] = frozenset()) -> Unused | None:
         """Return why a node does not run here, or None if it may run."""

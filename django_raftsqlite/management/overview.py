@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 GROUPS = {
     "Set up and run": {
+        "assess": "list what will not carry over from PostgreSQL",
         "init": "write certificates, environment files and services for the machines",
         "serve": "run this machine: its nodes, web server, workers and backups",
         "node": "run this machine's nodes alone",

@@ -22,6 +22,7 @@ from django.test.utils import override_settings
 from ..configuration import TEST
 from ..configuration.environment import MERGED
 from ..configuration.following import ENGINE
+from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..consistency import used_databases
 from ..node.registry import close_node
 from .advice import OPTION, file_of
@@ -94,7 +95,7 @@ def _temporary(given: Mapping[str, Any], shared: Mapping[str, Any], path: Path) 
     if shared["ENGINE"] == ENGINE:
         options["compatibility"] = shared["OPTIONS"].get("compatibility")
     elif not shared["ENGINE"].endswith(("sqlite3", "spatialite")):
-        options["compatibility"] = "postgresql"
+        options |= POSTGRESQL_OPTIONS
     server = dict.fromkeys(("HOST", "PORT", "USER", "PASSWORD"), "")
     # MERGED keeps the alias's environment variable from naming the real file again.
     return {**given, **server, "ENGINE": ENGINE, "NAME": str(path), "OPTIONS": options, TEST: True, MERGED: True}

@@ -14,12 +14,12 @@ from django.db.models.lookups import PostgresOperatorLookup
 
 from ..translations import Sql, translates
 
-_REFUSED = [
+REFUSED = [
     each
     for module in (statistics, hstore, ranges)
     for each in vars(module).values()
     if isinstance(each, type) and issubclass(each, Expression) and each.__module__ == module.__name__
-]
+] + [functions.TransactionNow]
 
 
 @translates(OpClass)
@@ -33,7 +33,7 @@ def _random_uuid(*_: Any) -> Sql:
     return f"lower(hex(randomblob(6)) || {version} || {variant} || substr(hex(randomblob(8)), 2))", []
 
 
-@translates(*_REFUSED, functions.TransactionNow, PostgresOperatorLookup)
+@translates(*REFUSED, PostgresOperatorLookup)
 def _refuse(node: Any, _: Any) -> Sql | None:
     if not any(each.__module__.startswith("django.contrib.postgres.") for each in type(node).__mro__):
         return None

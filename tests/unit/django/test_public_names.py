@@ -179,6 +179,7 @@ COMMANDS = """
     raft load old.sqlite3 --yes --timeout 600 --database default
     raft load old.sqlite3 --noinput
     raft restore --no-input
+    raft assess --try-migrations shop
     raft copy --from postgresql --to default --noinput
     raft compatibility --database default
     raft http --bind 127.0.0.1:4001 --users users.json --allow-load backups --database default

@@ -1,0 +1,216 @@
+"""Finds the SQL that a Python file writes by hand."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum, auto
+from functools import cache
+from importlib import import_module
+from typing import Final, NamedTuple
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db.models.expressions import BaseExpression
+
+from .sources import Source, last_name
+
+HOLE: Final = "_unknown_"
+"""Stands for a part of the SQL that is known only at run time."""
+
+_STATEMENT: Final = re.compile(
+    r"""(?sx) (?:\s|--[^\n]*\n|/\*.*?\*/)*+ \(? (?:
+      SELECT\s.*(?:FROM|\(|::) | (?:INSERT|MERGE)\s+INTO\s | UPDATE\s.*\sSET\s | DELETE\s+FROM\s | WITH\s.*\sAS\s*\(
+    | (?:CREATE|ALTER|DROP|REFRESH|LOCK|TRUNCATE)\s+(?:[A-Z]+\s+){0,3}?
+      (?:TABLE|INDEX|VIEW|TRIGGER|FUNCTION|SEQUENCE|EXTENSION|TYPE|SCHEMA)\s | DO\s+\$ )"""
+)
+"""The beginnings by which a string is known as SQL, even if a function of the project's own executes it."""
+_CURSOR: Final = re.compile(r"(?i)cur|editor|conn|^c$")
+_WRITES_SQL: Final = frozenset({"as_sql", "as_sqlite", "process_lhs", "process_rhs", "get_rhs_op"})
+
+
+class Shape(Enum):
+    """What a text of SQL is."""
+
+    STATEMENTS = auto()
+    BEGINNING = auto()  # of a statement, or all of it
+    EXPRESSION = auto()
+    FRAGMENT = auto()
+
+
+class RawSql(NamedTuple):
+    """The SQL that begins at ``node``. The text is :data:`HOLE` if none of it can be read."""
+
+    node: ast.expr
+    text: str
+    shape: Shape
+
+
+@cache
+def expression_classes() -> tuple[type, ...]:
+    """Return the classes of expressions and lookups that Django and the imported modules have."""
+    for module in ("aggregates", "functions", "search"):
+        with suppress(ImportError, ImproperlyConfigured):  # without psycopg
+            import_module(f"django.contrib.postgres.{module}")
+    found = [BaseExpression]
+    for each in found:
+        found += each.__subclasses__()
+    return tuple(dict.fromkeys(found))
+
+
+def raw_sql(source: Source, tables: frozenset[str]) -> Iterator[RawSql]:
+    """Yield what a file passes to the database, and each other string that is a statement.
+
+    A statement in lower case must name one of the ``tables``, since "Select a file from the list" is none.
+    """
+    seen: set[ast.AST] = set()
+    for argument, shape in _arguments(source):
+        yield from _strings(argument, shape, source, seen)
+    yield from _of_expressions(source, seen)
+    for node in source.nodes:
+        if isinstance(node, ast.expr) and node not in seen and (text := _text(node)) is not None:
+            seen.update(ast.walk(node))
+            is_sql = _STATEMENT.match(text) or (
+                _STATEMENT.match(text.upper()) and not tables.isdisjoint(re.findall(r"\w+", text))
+            )
+            if is_sql and not _is_only_text(source.parents[node]):
+                yield RawSql(node, text, Shape.EXPRESSION if text.lstrip().startswith("(") else Shape.BEGINNING)
+
+
+def _is_only_text(parent: ast.AST) -> bool:
+    """Return whether a string in this node is never executed, as a docstring, a message or a pattern."""
+    if isinstance(parent, ast.keyword):
+        return parent.arg in {"help", "help_text", "func"}  # the last is the body of a trigger, which W061 names
+    if isinstance(parent, ast.Call):
+        return bool(re.search(r"^(?:re|log|logger|logging)\.|assert|print|Error$", ast.unparse(parent.func)))
+    return isinstance(parent, ast.Expr | ast.Compare)
+
+
+def _arguments(source: Source) -> Iterator[tuple[ast.expr, Shape]]:
+    """Yield the arguments that Django takes as SQL."""
+    for call in (node for node in source.nodes if isinstance(node, ast.Call)):
+        name, owner = last_name(call), getattr(call.func, "value", None)
+        first = [*call.args, *(each.value for each in call.keywords if each.arg in {"sql", "raw_query"})][:1]
+        is_executed = owner and name in {"execute", "executemany"} and _CURSOR.search(last_name(owner))
+        if is_executed or name == "RunSQL" or (owner and name == "raw" and "objects" in ast.unparse(owner)):
+            yield from ((each, Shape.STATEMENTS) for each in first)
+        elif name == "RawSQL":
+            yield from ((each, Shape.EXPRESSION) for each in first)
+        elif owner and name == "extra":
+            named = [each.value for each in call.keywords if each.arg in {"select", "where"}]
+            yield from ((each, Shape.EXPRESSION) for each in (*call.args[:2], *named))
+
+
+def _strings(node: ast.AST, shape: Shape, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    """Yield the strings that an argument may be, through variables, lists and calls such as ``dedent()``."""
+    if node in seen or last_name(node) == "noop" or (isinstance(node, ast.Constant) and node.value is None):
+        return
+    seen.add(node)
+    parent = source.parents[node]
+    inner: list[ast.AST]
+    match node:
+        case ast.expr() if (text := _text(node)) is not None:
+            seen.update(ast.walk(node))
+            yield RawSql(node, text, Shape.FRAGMENT if isinstance(parent, ast.AugAssign) else shape)
+            return
+        case ast.Tuple([value, ast.List() | ast.Tuple() | ast.Dict() | ast.Constant(None)]):  # with parameters
+            inner = [value]
+        case ast.List(values) | ast.Tuple(values) | ast.Dict(values=values):
+            inner = [*values]
+        case ast.IfExp(_, first, second):
+            inner = [first, second]
+        case ast.Call(args=[value]) if last_name(node) in {"dedent", "cleandoc", "SQL"}:
+            inner = [value]
+        case ast.Call(ast.Attribute(value, "strip" | "format" | "replace")) | ast.BinOp(value, ast.Mod()):
+            inner, shape = [value], Shape.BEGINNING if shape is Shape.STATEMENTS else shape
+        case _:
+            inner = source.values(node)
+            if shape is Shape.STATEMENTS and any(isinstance(source.parents[each], ast.AugAssign) for each in inner):
+                shape = Shape.BEGINNING
+            inner = [each for each in inner if isinstance(each, ast.expr)]
+            if not inner and isinstance(node, ast.expr):
+                yield RawSql(node, HOLE, shape)
+    for each in inner:
+        yield from _strings(each, shape, source, seen)
+
+
+def _text(node: ast.AST) -> str | None:
+    """Return the text of a string, also of a formatted or concatenated one, or None for another node."""
+    match node:
+        case ast.Constant(str(text)):
+            return text
+        case ast.JoinedStr(parts):
+            return "".join(_text(each) or HOLE for each in parts)
+        case ast.BinOp(left, ast.Add(), right):
+            texts = [_text(left), _text(right)]
+            return None if texts == [None, None] else "".join(HOLE if each is None else each for each in texts)
+        case ast.BinOp(ast.Constant(str(text)), ast.Mod()):
+            return _formatted(text)
+        case ast.Call(ast.Attribute(ast.Constant(str(glue)), "join"), [ast.List(parts) | ast.Tuple(parts)]):
+            return glue.join(_text(each) or HOLE for each in parts)
+    return None
+
+
+def _formatted(text: str) -> str:
+    return re.sub(r"%%|%(?:\(\w+\))?[sdrif]", lambda found: "%" if found[0] == "%%" else HOLE, text)
+
+
+def _own_expressions(source: Source) -> tuple[set[str], list[ast.ClassDef]]:
+    """Return the names of all classes of expressions, and the classes among them that a file defines."""
+    names, own = {each.__name__ for each in expression_classes()}, []
+    for node in source.nodes:
+        if isinstance(node, ast.ClassDef) and not names.isdisjoint(map(last_name, node.bases)):
+            names.add(node.name)
+            own.append(node)
+    return names, own
+
+
+def _methods(node: ast.ClassDef) -> dict[str, ast.AST]:
+    return {each.name: each for each in node.body if isinstance(each, ast.FunctionDef)}
+
+
+def only_for_postgresql(source: Source) -> Iterator[ast.ClassDef]:
+    """Yield the classes of expressions that have a method for PostgreSQL, and none for SQLite."""
+    for node in _own_expressions(source)[1]:
+        if "as_postgresql" in _methods(node) and "as_sqlite" not in _methods(node):
+            yield node
+
+
+def _of_expressions(source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    """Yield the functions and templates of expressions, and the strings in their methods that write SQL."""
+    names, classes = _own_expressions(source)
+    for node in classes:
+        methods = _methods(node)
+        if "as_sqlite" in methods:
+            continue  # it was written for SQLite
+        given = {last_name(each.targets[0]): each.value for each in node.body if isinstance(each, ast.Assign)}
+        count = getattr(given.get("arity"), "value", None)
+        yield from _template(given, count if isinstance(count, int) else None, source, seen)
+        for each in (part for name in _WRITES_SQL & methods.keys() for part in ast.walk(methods[name])):
+            is_code = not _is_only_text(parent := source.parents[each]) and not isinstance(parent, ast.keyword)
+            if is_code and isinstance(each, ast.expr) and each not in seen and (text := _text(each)) is not None:
+                seen.update(ast.walk(each))
+                yield RawSql(each, text, Shape.FRAGMENT)
+    for call in (node for node in source.nodes if isinstance(node, ast.Call)):
+        if last_name(call) in names or last_name(call) == "as_sql":
+            is_counted = last_name(call) == "Func" and not any(isinstance(each, ast.Starred) for each in call.args)
+            given = {each.arg: each.value for each in call.keywords if each.arg}
+            yield from _template(given, len(call.args) if is_counted else None, source, seen)
+
+
+def _template(given: dict[str, ast.expr], count: int | None, source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
+    """Yield the SQL of an expression with these attributes, and with ``count`` arguments if that is known."""
+    parts = {
+        name: next(_strings(given[name], Shape.EXPRESSION, source, set()), None)
+        for name in ("template", "function", "arg_joiner")
+        if name in given
+    }
+    texts = {name: each.text for name, each in parts.items() if each}
+    seen.update(each.node for each in parts.values() if each)
+    if texts:
+        arguments = [HOLE] * (1 + ("arg_joiner" in texts)) if count is None else ["?"] * min(count, 100)
+        texts["expressions"] = texts.get("arg_joiner", ", ").join(arguments)
+        template = texts.get("template", "%(function)s(%(expressions)s)")
+        text = re.sub(r"%%|%\((\w+)\)s", lambda found: texts.get(found[1], HOLE) if found[1] else "%", template)
+        yield RawSql(given[next(iter(parts))], text, Shape.EXPRESSION)

@@ -1,0 +1,137 @@
+"""What `raft assess` says of a statement is what happens when it runs here and on PostgreSQL."""
+
+from __future__ import annotations
+
+import ast
+from contextlib import closing
+from datetime import date
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+from django.db import connection, models
+
+from django_raftsqlite.assessing.dialect import RULES, Dialect
+from django_raftsqlite.assessing.raw_sql import RawSql, Shape
+from django_raftsqlite.configuration.sql import register_django_functions
+
+from .databases import rolled_back
+
+KEY = "12345678-1234-1234-1234-123456789abc"
+
+
+class Sale(models.Model):
+    name = models.TextField()
+    paid = models.BooleanField()
+    day = models.DateField()
+    price = models.DecimalField(max_digits=6, decimal_places=2)
+    rank = models.IntegerField(null=True)
+    key = models.UUIDField()
+
+    class Meta:
+        app_label, db_table = "queries", "sale"
+
+
+REFUSED = [
+    ("SELECT id::text FROM sale", "CAST", "SELECT CAST(id AS text) FROM sale"),
+    ('UPDATE "sale" s SET rank = 1', "AS before", 'UPDATE "sale" AS s SET rank = 1'),
+    ("DELETE FROM sale s WHERE s.id = 1", "AS before", "DELETE FROM sale AS s WHERE s.id = 1"),
+    ("DELETE FROM sale USING sale AS o WHERE o.id < sale.id", "EXISTS", None),
+    ("SELECT id FROM sale WHERE id = ANY('{1}')", "json_each", None),
+    ("SELECT ARRAY[1, 2]", "json_array", None),
+    ("SELECT * FROM unnest(ARRAY[1])", "json_each", None),
+    ("SELECT day - INTERVAL '1 day' FROM sale", "datetime(", None),
+    ("SELECT extract(year FROM day) FROM sale", "strftime", None),
+    ("SELECT id FROM sale WHERE name ILIKE 'z%'", "icontains", None),
+    ("SELECT id FROM sale WHERE name ~ '^Z'", "REGEXP", "SELECT id FROM sale WHERE name REGEXP '^Z'"),
+    ("SELECT DISTINCT ON (paid) id FROM sale", "row_number", None),
+    ("SELECT id FROM sale FOR UPDATE", "select_for_update", None),
+    ("SELECT to_jsonb(id) @> '1' FROM sale", "json_extract", None),
+    ("SELECT pg_advisory_xact_lock(1)", "locks", None),
+    ("NOTIFY sales", "notices", None),
+    ("SELECT reltuples FROM pg_class", "introspection", None),
+    ("SELECT id FROM public.sale", "schema", "SELECT id FROM sale ORDER BY id"),
+    ("CREATE INDEX hashed ON sale USING hash (name)", "Meta.indexes", None),
+    ("TRUNCATE sale", "DELETE FROM", "DELETE FROM sale"),
+    ("SET LOCAL statement_timeout = 0", "vendor", None),
+    ("DO $$ BEGIN PERFORM 1; PERFORM 2; END $$", "in Python", None),
+    ("SELECT pg_backend_pid()", 'OPTIONS["functions"]', None),
+    ("SELECT string_agg(name, ',') FROM sale OFFSET 1", "SQLite's syntax", None),
+    ("SELECT xmin FROM sale", "SQLite's syntax", None),
+    ("(SELECT 1) UNION (SELECT 2)", "SQLite's syntax", "SELECT 1 UNION SELECT 2 ORDER BY 1"),
+]
+MISREAD = [
+    ("SELECT id FROM sale WHERE paid = 'true'", "without quotes", "SELECT id FROM sale WHERE paid = TRUE"),
+    ("SELECT id FROM sale AS s WHERE s.paid='t'", "without quotes", None),
+    ("SELECT id FROM sale WHERE name LIKE 'z%'", "ignores case", None),
+    ("SELECT lower(name) FROM sale", "ASCII", None),
+    ("SELECT CAST('2020-01-02' AS date)", "gives a number", None),
+    ("SELECT day + 1 FROM sale", "Dates are text", None),
+    ("SELECT id, max(day) FROM sale GROUP BY id", "as text", None),
+    ("SELECT price / 4 > 2 FROM sale", "decimals", None),
+    (f"SELECT id FROM sale WHERE key = '{KEY}'", "hyphens", None),
+    ("SELECT abs(random() * 1) < 1", "rand()", None),
+    ("SELECT id FROM sale ORDER BY rank", "NULLS LAST", "SELECT id FROM sale ORDER BY rank NULLS LAST"),
+    (
+        "SELECT id FROM sale ORDER BY rank DESC LIMIT 1",
+        "NULLS FIRST",
+        "SELECT id FROM sale ORDER BY rank DESC NULLS FIRST LIMIT 1",
+    ),
+]
+FINE = [
+    "SELECT id FROM sale WHERE name = 'true' OR name = 'a::b ILIKE now() -- ;' ORDER BY id",
+    "SELECT count(*) FILTER (WHERE paid), max(id) FROM sale -- id::text",
+    "WITH one(a) AS (SELECT 1), two(b) AS (SELECT 2) SELECT a + b FROM one, two",
+    "UPDATE sale AS s SET rank = o.id FROM sale AS o WHERE o.id = s.id AND s.id = 1 RETURNING 1",
+    "INSERT INTO sale(id, name, paid, day, price, key) SELECT id, name, paid, day, price, key FROM sale WHERE paid "
+    "ON CONFLICT(id) DO UPDATE SET rank = 3",
+    "SELECT CAST(id AS varchar(10)), row_number() OVER (ORDER BY id) FROM sale WHERE id IN (1, 2) ORDER BY id",
+    "CREATE INDEX by_name ON sale(name)",
+    "SELECT id FROM sale WHERE name LIKE '%1%'",
+]
+
+
+def run(sql):
+    with rolled_back(), connection.cursor() as cursor:
+        for name, rank in (("Zoe", None), ("Émile", 1)):
+            Sale.objects.create(
+                name=name, paid=not rank, day=date(2020, 1, 2), price=Decimal(10), rank=rank, key=UUID(KEY)
+            )
+        cursor.execute(sql)
+        return cursor.fetchall() if cursor.description else None
+
+
+@pytest.fixture(scope="module")
+def judge(databases):
+    with closing(Dialect([register_django_functions], postgresql=True)) as dialect:
+        yield lambda sql: list(dialect.judge(RawSql(ast.Constant(sql), sql, Shape.STATEMENTS), is_old=False))
+
+
+@pytest.mark.parametrize(("sql", "advice", "instead"), REFUSED + MISREAD)
+def test_a_finding_is_true_and_its_advice_cures_it(databases, judge, sql, advice, instead):
+    (verdict,) = judge(sql)
+    expected, seen = databases.answers(lambda: run(sql), Sale)
+    assert expected.error is None
+    assert seen != expected
+    assert verdict.refused == (seen.error is not None)
+    assert advice in " ".join(verdict.advice)
+    if instead:
+        assert judge(instead) == []
+        assert databases.answers(lambda: run(instead), Sale)[1] == expected
+
+
+@pytest.mark.parametrize("sql", FINE)
+def test_sql_that_works_alike_is_no_finding(databases, judge, sql):
+    assert databases.same(lambda: run(sql), Sale).error is None
+    assert judge(sql) == []
+
+
+def test_every_rule_applies_to_some_statement(judge):
+    others = [
+        "SELECT tags[1] FROM post",
+        "CREATE TABLE post (id SERIAL)",
+        "SELECT id FROM sale ORDER BY paid, name",
+        "SELECT name COLLATE {language} FROM sale",
+    ]
+    statements = [sql for sql, *_ in REFUSED + MISREAD] + others
+    assert {rule.advice for rule in RULES} <= {each for sql in statements for each in judge(sql)[0].advice}

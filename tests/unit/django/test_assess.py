@@ -1,0 +1,284 @@
+"""`raft assess` names what will not carry over, with file and line, while the site still runs on PostgreSQL."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import closing
+from textwrap import dedent
+
+import pytest
+
+from django_raftsqlite.assessing.comparisons import Guards, Unused, changed_comparisons
+from django_raftsqlite.assessing.dialect import Dialect
+from django_raftsqlite.assessing.raw_sql import raw_sql
+from django_raftsqlite.assessing.sources import Source
+from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
+from django_raftsqlite.configuration.sql import register_django_functions
+from tests.support.deadlines import scaled
+from tests.support.pages import setups
+
+
+@pytest.fixture(scope="module")
+def dialect():
+    def own(registry):
+        registry.create_function("own", 1, str)
+
+    with closing(Dialect([register_django_functions, own], postgresql=True)) as found:
+        yield found
+
+
+@pytest.fixture
+def parse(tmp_path):
+    def parse(code):
+        (tmp_path / "code.py").write_text(dedent(code))
+        return Source(tmp_path / "code.py")
+
+    return parse
+
+
+def verdicts(source, dialect):
+    return [
+        (sql, each) for sql in raw_sql(source, frozenset({"shop_item"})) for each in dialect.judge(sql, is_old=False)
+    ]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "cursor.execute('select a::text from t where b = %s', [1])",
+        "connection.cursor().executemany(dedent('UPDATE t x SET a = %(a)s').strip(), rows)",
+        "SQL = 'LISTEN x'\ndef f(cursor): cursor.execute(SQL)",
+        "for each in ['SELECT 1', 'VACUUM ANALYZE t']: schema_editor.execute(each)",
+        "cursor.execute(f'UPDATE {table} x SET a = 1')",
+        "cursor.execute('UPDATE %s x SET a = 1' % table)",
+        "SQL = 'UPDATE {table} x SET a = 1'; cursor.execute(SQL.format(table=table))",
+        "cursor.execute('SELECT missing(a) FROM ' + table + ' WHERE b')",
+        "sql = 'SELECT a FROM t'\nsql += ' WHERE b ILIKE %s'\ncursor.execute(sql)",
+        "fetch_all('SELECT a FROM t WHERE b IN %s', [ids])",
+        "fetch_all('select a::text from shop_item')",
+        "RunSQL([('ALTER INDEX a RENAME TO b', None)], RunSQL.noop)",
+        "RunSQL(sql='CREATE FUNCTION f() RETURNS int AS $x$ SELECT 1; SELECT 2; $x$ LANGUAGE sql')",
+        "Item.objects.raw('SELECT * FROM t OFFSET 3')",
+        "RawSQL('missing(a, %s)', [1])",
+        "items.extra(where=['a ILIKE %s'])",
+        "items.extra({'b': 'missing(a)'})",
+        "Func('a', function='MISSING')",
+        "Func('a', 'b', function='own')",
+        "Func('a', template='%(expressions)s::text')",
+        "class A(models.Aggregate): pass\nclass B(A): function = 'missing'",
+        "class A(Func): arg_joiner = ' @> '; template = '%(expressions)s'",
+        "class A(Lookup):\n def as_sql(self, *_): return '%s ILIKE %s' % (left, right), []",
+        "class A(Func):\n def as_sql(self, *a): return super().as_sql(*a, function='missing')",
+    ],
+)
+def test_sql_is_found_wherever_a_project_writes_it(parse, dialect, code):
+    assert [(each.refused, bool(each.advice)) for _, each in verdicts(parse(code), dialect)] == [(True, True)]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "'''SELECT a::text FROM t'''",
+        "label = 'Select a file from the list (or drop it here)'",
+        "logger.error('UPDATE of %s failed to SET a value', name)",
+        "assert 'SELECT a::text FROM t' in captured",
+        "action.execute('not sql')",
+        "view(template='shop/item.html', function='missing')",
+        "cursor.execute('SELECT own(a), value FROM t, json_each(%s) WHERE b = %s LIMIT %s', values)",
+        "cursor.execute(f'SELECT {columns} FROM {table} WHERE a IN ({marks})')",
+        "sql = 'UPDATE t'\nsql += ' SET a = 1'\ncursor.execute(sql)",
+        "Func('a', function='own'), Func(*many, function='coalesce'), RawSQL('a DESC', [])",
+        "class A(Func):\n function = 'missing'\n def as_sqlite(self): pass",
+    ],
+)
+def test_other_text_and_sql_that_works_are_no_findings(parse, dialect, code):
+    assert [each for _, each in verdicts(parse(code), dialect) if each.advice] == []
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "def f(sql): cursor.execute(sql)",
+        "RunSQL(path.read_text())",
+        "cursor.execute(f'SELECT a FROM t {join} u ON u.a = t.a')",
+        "SQL = 'SELECT a FROM %s'; cursor.execute(SQL % table)",
+    ],
+)
+def test_sql_that_is_put_together_at_run_time_is_named_as_unseen(parse, dialect, code):
+    assert [each.advice for _, each in verdicts(parse(code), dialect)] == [[]]
+
+
+def test_no_statement_is_run(parse, dialect, tmp_path):
+    script = f"VACUUM INTO '{tmp_path}/a'; ATTACH '{tmp_path}/b' AS b; PRAGMA query_only = 1; SELECT 1 \0 \ud800"
+    verdicts(parse(f"cursor.execute({script!a})"), dialect)
+    assert list(tmp_path.iterdir()) == [tmp_path / "code.py"]
+
+
+def test_each_statement_of_a_script_has_its_line(parse, dialect):
+    source = parse("RunSQL('''\nDO $$ BEGIN\nEND $$;\nSELECT 1;\n-- why\nTRUNCATE t;\nTRUNCATE t;''')")
+    assert [sql.node.lineno + each.lines for sql, each in verdicts(source, dialect)] == [2, 6, 7]
+
+
+PREDICATE = "def on_pg(): return 'postgres' in settings.DATABASES['default']['ENGINE']\n"
+DECORATOR = "def pg_only(f):\n def wrapper():\n  if on_pg(): f()\n return wrapper\n"
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        ("if connection.vendor == 'postgresql': RUN", Unused.GUARDED),
+        ("if connection.vendor == 'sqlite': pass\nelse: RUN", Unused.GUARDED),
+        ("def f():\n if connection.vendor != 'postgresql': return\n RUN", Unused.GUARDED),
+        (PREDICATE + "if on_pg() and wanted: RUN", Unused.GUARDED),
+        (PREDICATE + DECORATOR + "@pg_only\ndef f(): RUN", Unused.GUARDED),
+        ("@skipUnless(connection.vendor == 'postgresql', '')\nclass T:\n def test(self): RUN", Unused.GUARDED),
+        ("def undo(): RUN\nRunPython(do, undo)", Unused.BACKWARDS),
+        ("UNDO = 'TRUNCATE TABLE t'\nRunSQL('', reverse_sql=UNDO)", Unused.BACKWARDS),
+        ("def both(): RUN\nRunPython(both, both)", None),
+        ("if connection.vendor != 'mysql': RUN", None),
+        (PREDICATE + "if on_pg() or wanted: RUN", None),
+        ("def f():\n RUN\n if connection.vendor != 'postgresql': return", None),
+        ("if getattr(connection, 'compatibility', connection.vendor) == 'postgresql': RUN", None),
+        ("if connection.vendor == 'postgresql' or connection.compatibility == 'postgresql': RUN", None),
+    ],
+)
+def test_sql_that_does_not_run_here_is_told_apart(parse, dialect, code, expected):
+    source = parse(re.sub(r"\bRUN\b", "cursor.execute('TRUNCATE t')", code))
+    ((sql, _),) = verdicts(source, dialect)
+    assert Guards([source], postgresql=True).unused(sql.node, source) is expected
+
+
+@pytest.mark.parametrize(
+    ("code", "count"),
+    [
+        ("connection.vendor == 'postgresql'", 1),
+        ("vendor = connections[alias].vendor; vendor in {'sqlite', 'mysql'}", 1),
+        ("connection.vendor in ('postgresql', 'sqlite')", 0),
+        ("item.vendor == 'acme' or item.vendor == other", 0),
+        ("getattr(connection, 'compatibility', connection.vendor) == 'postgresql'", 0),
+    ],
+)
+def test_a_comparison_of_the_vendor_is_named_if_its_result_changes(parse, code, count):
+    assert len(list(changed_comparisons(parse(code), postgresql=True))) == count
+
+
+@pytest.mark.parametrize("page", ["../README.md", "quickstart.md", "moving.md"])
+def test_the_manual_has_the_setups_that_commands_print(page):
+    found = {re.sub(r"INSTALLED_APPS.*\n", "", dedent(each)).strip() for each in setups(page)}
+    assert found == {postgresql_setup(), sqlite_setup()}
+
+
+SITE = {
+    "manage.py": "from django.core.management import *\nexecute_from_command_line()",
+    "config.py": """
+        import os
+        BASE_DIR, SECRET_KEY, MIDDLEWARE = os.path.dirname(__file__), "x", []
+        DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+        INSTALLED_APPS = ["django_raftsqlite", "django.contrib.postgres", "shop"]
+        DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": BASE_DIR}}
+        DATABASES["default"]["OPTIONS"] = {"sslmode": "require", "isolation_level": 4}
+    """,
+    "shop/__init__.py": "",
+    "shop/models.py": """
+        from django.db import models
+        class Item(models.Model):
+            name = models.TextField()
+            class Meta:
+                ordering = ["name"]
+    """,
+    "shop/migrations/__init__.py": "",
+    "shop/migrations/0001_initial.py": """
+        from django.db import migrations, models; TEXT = models.TextField()
+        class Migration(migrations.Migration):
+            operations = [
+                migrations.CreateModel("Item", [("id", models.AutoField(primary_key=True)), ("name", TEXT)]),
+                migrations.RunPython(lambda *_: open("ran", "w").close()),
+                migrations.RunSQL("SELECT setval('shop_item_id_seq', 100)"),
+                migrations.RunSQL("DROP COLLATION IF EXISTS old", "CREATE COLLATION old (LOCALE = 'C')"),
+            ]
+    """,
+}
+OBSTACLES = {
+    "config.py": 'DATABASES["reports"] = {**DATABASES["default"], "TEST": {"MIRROR": "default"}}',
+    "shop/models.py": """
+        from django.contrib.postgres.fields import HStoreField
+        from django.contrib.postgres.functions import TransactionNow
+        class Member(models.Model):
+            profile = HStoreField()
+        class Slug(models.Func):
+            def as_postgresql(self): pass
+    """,
+    "shop/tools.py": """
+        def on_postgresql():
+            return "postgres" in settings.DATABASES["default"]["ENGINE"]
+        raise SystemExit("no file is imported")
+    """,
+    "scripts/stock.py": """
+        cursor.execute("UPDATE shop_item i SET name = ''")
+        cursor.execute("UPDATE shop_stock SET sold = 'true'")
+        if on_postgresql():
+            cursor.execute("SELECT reltuples FROM pg_class")
+        cursor.execute(sys.argv[1])
+    """,
+    "scripts/old.py": "print 'Python 2'",
+}
+
+
+def add(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(exist_ok=True, parents=True)
+        with (folder / name).open("a") as file:
+            file.write(dedent(text).lstrip("\n").rstrip() + "\n")
+
+
+def manage(folder, *words):
+    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "config", "PYTHONDONTWRITEBYTECODE": "1"}
+    command = [sys.executable, "manage.py", *words]
+    done = subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=scaled(120), check=False
+    )
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
+    add(tmp_path, SITE)
+    add(tmp_path, OBSTACLES)
+    before = sorted(tmp_path.rglob("*"))
+    status, said = manage(tmp_path, "raft", "assess")
+    for expected in (
+        '(raftsqlite.W065) DATABASES["reports"]',
+        "shop/models.py:9: (raftsqlite.E033)",
+        "field__key__contains",
+        'shop/tools.py:2: ENGINE will be "django_raftsqlite"',
+        "scripts/stock.py:3: `on_postgresql()` will be False.",
+        "shop/models.py:7: django.contrib.postgres's TransactionNow",
+        "shop/models.py:10: Slug.as_postgresql()",
+        "scripts/stock.py:1: SQLite refuses",
+        "scripts/stock.py:2: SQLite may read",
+        "shop/migrations/0001_initial.py:7: SQLite refuses",
+        "keep it behind its condition:\n  scripts/stock.py:4\n",
+        "such as:\n  shop/models.py:5\n",
+        "scripts/stock.py:5: this SQL is put together at run time",
+        "scripts/old.py:1: the file cannot be read",
+        "9 findings in 9 Python files.",
+    ):
+        assert expected in said, said
+    assert status == 1
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.slow
+def test_with_the_printed_lines_the_site_migrates_and_nothing_is_left_to_find(tmp_path):
+    add(tmp_path, SITE)
+    status, said = manage(tmp_path, "raft", "assess", "--try-migrations")
+    assert (status, (tmp_path / "ran").exists()) == (1, True), said
+    lines = re.findall(r'(?m)^  (DATABASES.*|MIDDLEWARE.*| +"shop\..*|\])$', said)
+    add(tmp_path, {"config.py": "\n".join(lines)})
+    assert '"isolation_level": "serializable"' in said
+    assert manage(tmp_path, "migrate")[0] == 0
+    status, said = manage(tmp_path, "raft", "assess")
+    assert (status, said.splitlines()[-1]) == (0, "0 findings in 6 Python files."), said
