@@ -442,7 +442,8 @@ class Readers:
 
     def schema(self) -> Schema:
         """Return this process's cached view of the schema, which decides whether a write needs a trial on scratch."""
-        return self._pool.schema.get(lambda: self.idle().connection)
+        with self.lock:  # The services call this without the lock, while another thread may be draining a stream.
+            return self._pool.schema.get(lambda: self.idle().connection)
 
     def forget_schema(self) -> None:
         """Discard the cached view of the schema, after the schema has changed."""
