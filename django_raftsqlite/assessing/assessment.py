@@ -19,6 +19,7 @@ from ..configuration import configure
 from ..configuration.following import ENGINE
 from ..migrating.advice import OPTION
 from ..migrating.trial import temporary_databases
+from ..postgresql.collation.names import meaning_of
 from ..validation import check_alias
 from . import comparisons, raw_sql, sources
 from .comparisons import Guards, Unused
@@ -68,11 +69,13 @@ class Assessment:
             messages += check_alias(DEFAULT_DB_ALIAS, {**database, "ENGINE": ENGINE})
         with temporary_databases():
             messages += checks.run_checks(databases=[DEFAULT_DB_ALIAS])
-            configuration = configure(DEFAULT_DB_ALIAS, connections.settings[DEFAULT_DB_ALIAS])
+            self._read_files(connections[DEFAULT_DB_ALIAS])
         found = [_of_check(each) for each in reversed(messages) if _concerns_the_move(each)]
         # A model's fault is repeated for each alias.
         self.checks = [*{each._replace(what="") if each.path else each: each for each in found}.values()]
 
+    def _read_files(self, connection: Any) -> None:
+        configuration = configure(connection.alias, connection.settings_dict)
         self._guards = Guards(sources.mentioning(self.files, b"ENGINE", b"vendor"), postgresql=self.postgresql)
         with closing(Dialect(configuration.node.registrars, postgresql=self.postgresql)) as dialect:
             for path in self.files:
@@ -80,7 +83,7 @@ class Assessment:
                     source = sources.Source(path)
                     self.comparisons += self._comparisons(source)
                     self._read_sql(source, dialect)
-                    self.sql += _expressions(source) if self.postgresql else ()
+                    self.sql += _expressions(source, connection) if self.postgresql else ()
                 except sources.UNREADABLE as error:
                     line = getattr(error, "lineno", None) or 1
                     reason = getattr(error, "msg", None) or str(error) or type(error).__name__
@@ -135,14 +138,19 @@ class Assessment:
                 yield from [Finding(path, line)] * (path in files)
 
 
-def _expressions(source: sources.Source) -> Iterator[Finding]:
+def _expressions(source: sources.Source, connection: Any) -> Iterator[Finding]:
     """Yield the expressions that work only on PostgreSQL."""
     path = sources.shown(source.path)
     for own in raw_sql.only_for_postgresql(source):
         what = f"{own.name}.as_postgresql() will not be called."
         yield Finding(path, own.lineno, what, ["Add as_sqlite(), which computes the same."])
     for node in source.nodes:
-        if isinstance(node, ast.ImportFrom) and str(node.module).startswith("django.contrib.postgres."):
+        if isinstance(node, ast.Call) and sources.last_name(node) == "Collate":
+            for each in (*node.args[1:], *(each.value for each in node.keywords if each.arg == "collation")):
+                if isinstance(each, ast.Constant) and not meaning_of(str(each.value), connection):
+                    advice = 'Use "und-x-icu", or register it with OPTIONS["functions"]; see docs/functions.md.'
+                    yield Finding(path, node.lineno, f"The collation {each.value!r} does not exist here.", [advice])
+        elif isinstance(node, ast.ImportFrom) and str(node.module).startswith("django.contrib.postgres."):
             for name in _refused_expressions() & {each.name for each in node.names}:
                 advice = "Compute the value in Python. docs/postgresql.md lists what is supported."
                 yield Finding(path, node.lineno, f"django.contrib.postgres's {name} is not supported.", [advice])

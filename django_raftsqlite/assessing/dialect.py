@@ -10,13 +10,14 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import apsw
 from django.apps import apps
 
 from ..common.unhooked import UnhookedConnection
+from ..exceptions import ProgrammingError
+from ..postgresql.functions import everyday
 from ..sqlite import text as sql_text
 from ..sqlite.determinism.functions import Registrar, register
 from .raw_sql import HOLE, RawSql, Shape, expression_classes
@@ -62,6 +63,7 @@ RULES: Final = (
     Rule(r"\bDISTINCT ON ?\(", "Use distinct(*fields), or row_number() OVER (PARTITION BY ...)."),
     Rule(r"\bFOR (?:NO KEY |KEY )?(?:UPDATE|SHARE)\b|^LOCK ", "Use select_for_update()."),
     Rule(r"@[>@?]|<@|#>|&&", "Use the ORM's lookups for JSON, arrays and search, or json_extract() and json_each()."),
+    Rule(r"^\S.*?\bjsonb_set ?\((?!.*'\$')", "Write pg2_jsonb_set(). SQLite's jsonb_set() takes other paths."),
     Rule(r"\bpg_\w*advisory\w+", "Use django_raftsqlite.locks; see docs/locks.md."),
     Rule(r"^(?:LISTEN|NOTIFY) |\bpg_notify\b", "Use django_raftsqlite.notices."),
     Rule(
@@ -77,7 +79,7 @@ RULES: Final = (
         "Write the logic in Python, or as a trigger in SQLite's syntax.",
     ),
     Rule(
-        rf"(?<!__text__ = )(?<!__text__=)'(?:true|false)'|__bool__(?:{_COMPARED}| IN ?\()'",
+        rf"(?<!__text__ = )(?<!__text__=)'(?:true|false)'|__bool__(?:{_COMPARED}| IN ?\()'a'",
         "Write TRUE or FALSE without quotes: a quoted 'true' is text, which equals no boolean and is read as False.",
         silent=True,
     ),
@@ -143,6 +145,11 @@ _BEFORE_CALL: Final = re.compile(
     r"|RETURNING|DEFAULT"
 )
 _SYNTAX: Final = re.compile(r"syntax error|unrecognized token|incomplete input")
+_IN_SQL: Final = {
+    "now": "pass timezone.now() as a parameter",
+    "greatest": "use Django's Greatest, or max(a, b) if no value is NULL",
+    "least": "use Django's Least, or min(a, b) if no value is NULL",
+}
 _REWRITE: Final = "Use the ORM, or SQLite's syntax (https://sqlite.org/lang.html)."
 
 
@@ -165,7 +172,7 @@ class Dialect:
     def __init__(self, registrars: Iterable[Registrar], *, postgresql: bool) -> None:
         self._rules = [(re.compile(each.pattern, re.I), each) for each in RULES if postgresql or not each.silent]
         self._connection = UnhookedConnection(":memory:")
-        register(self._connection, registrars)
+        self._projects = register(self._connection, registrars)[0].foreign
         self._fields: dict[str, dict[str, Any]] = defaultdict(dict)
         for model in apps.get_models(include_auto_created=True):
             for field in model._meta.local_concrete_fields if model._meta.managed else ():
@@ -199,16 +206,19 @@ class Dialect:
         found = {rule: match[0].lower() for pattern, rule in self._rules if (match := pattern.search(outline))}
         if "sqlite_" in sql:  # it was written for SQLite
             found = {}
+        if shape is Shape.EXPRESSION and sql.lower() in {"now()", f"now({HOLE})"}:
+            return None  # the compiler writes Now() for it
         advice = [rule.advice for rule in found]
-        unknown = [name for name in _called(sql) if self._is_unknown(name)]
-        advice += [_instead_of(name) for name in unknown if not any(name in each for each in found.values())]
+        unknown = {name: fault for name, count in _calls(sql) if (fault := self._fault_of_call(name, count))}
+        explained = " ".join(text for rule, text in found.items() if not rule.silent)
+        advice += [_instead_of(name) for name in unknown if name not in explained]
         error, is_certain = self._refusal(sql, shape, is_old=is_old)
         shown = sql_text.shortened(sql).replace(HOLE, "...")
         shown = shown if len(shown) < 80 else f"{shown[:75]} ..."
         if is_certain or unknown or not all(rule.silent for rule in found):
             if is_certain and not unknown and all(rule.silent for rule in found):
                 advice.insert(0, _REWRITE)
-            reason = error if is_certain else f"no such function: {unknown[0]}" if unknown else None
+            reason = error if is_certain else next(iter(unknown.values()), None)
             return f"SQLite refuses `{shown}`" + (f": {reason}" if reason else ""), advice, True
         if found:
             return f"SQLite may read `{shown}` differently", advice, False
@@ -244,9 +254,15 @@ class Dialect:
             return error
         return None
 
-    def _is_unknown(self, function: str) -> bool:
+    def _fault_of_call(self, function: str, count: int | None) -> str | None:
+        """Return why a function cannot be called, with ``count`` arguments if that is known."""
+        if function in everyday.FUNCTIONS and function not in self._projects and count is not None:
+            try:  # SQLite lets these take any number
+                everyday.FUNCTIONS[function](*[None] * count)
+            except ProgrammingError as error:
+                return str(error)
         errors = (self._error(sql) for sql in (f"SELECT {function}(1)", f"SELECT * FROM {function}(1)"))
-        return all(str(error).startswith("no such") for error in errors)
+        return f"no such function: {function}" if all(str(each).startswith("no such") for each in errors) else None
 
     def _outline(self, sql: str) -> str:
         """Return a statement without quoted names and the content of strings, and with the kinds of its columns."""
@@ -282,20 +298,28 @@ def _outline_of_string(text: str) -> str:
         return f"'{text}'"
     if re.fullmatch(r"(?i)[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}", text):
         return "'uuid'"
-    return "'a'" if re.search(r"[^\W\d_]|\\", text) else "''"
+    return "'$'" if text.startswith("$") else "'a'" if re.search(r"[^\W\d_]|\\", text) else "''"
 
 
-def _called(sql: str) -> list[str]:
-    """Return the functions that a statement calls. SQLite would name only one, and none after a syntax error."""
-    words = ["(", *(token.text for token in sql_text.tokens(sql))]
-    definitions = re.findall(r"(?i)\b(\w+) ?\([\w ,\"]*\) AS (?:NOT )?(?:MATERIALIZED )?\(", sql)
-    names = (
-        name.lower()
-        for (before, name), after in zip(pairwise(words), words[2:], strict=False)
-        if after == "(" and _BEFORE_CALL.fullmatch(before) and name.isidentifier() and name not in definitions
-    )
-    keywords = apsw.keywords - {"LEFT", "RIGHT"} | {"LATERAL"}
-    return [name for name in dict.fromkeys(names) if name.upper() not in keywords and HOLE not in name]
+def _calls(sql: str) -> Iterator[tuple[str, int | None]]:
+    """Yield the functions that a statement calls, each with its number of arguments if that is known.
+
+    SQLite would name only one that it lacks, and none after a syntax error.
+    """
+    words = ["(", "(", *(token.text.lower() for token in sql_text.tokens(sql))]
+    tables = re.findall(r"\b(\w+) ?\([\w ,\"]*\) as (?:not )?(?:materialized )?\(", sql.lower())
+    others = {*tables, *map(str.lower, apsw.keywords), "lateral"} - {"left", "right"}
+    opened: list[list[int]] = []  # the positions of each open parenthesis and of its commas
+    for position, word in enumerate([*words, ")"]):
+        if word == "(":
+            opened.append([position])
+        elif word == "," and opened:
+            opened[-1].append(position)
+        elif word == ")" and len(opened) > 2:
+            start, *commas = opened.pop()
+            before, name = words[start - 2 : start]
+            if _BEFORE_CALL.fullmatch(before) and name.isidentifier() and name not in others and HOLE not in name:
+                yield name, len(commas) + (position > start + 1) if HOLE not in sql else None
 
 
 def _instead_of(function: str) -> str:
@@ -306,5 +330,5 @@ def _instead_of(function: str) -> str:
         and not each.__module__.endswith(".statistics")
         and function in {str(vars(each).get("function")).lower(), each.__name__.lower()}
     ]
-    instead = f"use Django's {djangos[0]}" if djangos else "compute it in Python"
+    instead = _IN_SQL.get(function) or (f"use Django's {djangos[0]}" if djangos else "compute it in Python")
     return f'For {function}(), {instead}, or register it with OPTIONS["functions"]; see docs/functions.md.'

@@ -57,6 +57,9 @@ REFUSED = [
     ("DO $$ BEGIN PERFORM 1; PERFORM 2; END $$", "in Python", None),
     ("SELECT pg_backend_pid()", 'OPTIONS["functions"]', None),
     ("SELECT string_agg(name, ',') FROM sale OFFSET 1", "SQLite's syntax", None),
+    ("SELECT date_trunc('day', day, 'UTC') FROM sale", "For date_trunc()", None),
+    ("SELECT greatest(id, 2) FROM sale", "max(a, b)", "SELECT max(id, 2) FROM sale ORDER BY id"),
+    ("SELECT jsonb_set('{}', '{a}', '1') IS NULL", "pg2_jsonb_set", None),
     ("SELECT xmin FROM sale", "SQLite's syntax", None),
     ("(SELECT 1) UNION (SELECT 2)", "SQLite's syntax", "SELECT 1 UNION SELECT 2 ORDER BY 1"),
 ]
@@ -86,6 +89,7 @@ FINE = [
     "INSERT INTO sale(id, name, paid, day, price, key) SELECT id, name, paid, day, price, key FROM sale WHERE paid "
     "ON CONFLICT(id) DO UPDATE SET rank = 3",
     "SELECT CAST(id AS varchar(10)), row_number() OVER (ORDER BY id) FROM sale WHERE id IN (1, 2) ORDER BY id",
+    "SELECT split_part(name, 'o', 1), char_length(name) FROM sale WHERE paid = '1'",
     "CREATE INDEX by_name ON sale(name)",
     "SELECT id FROM sale WHERE name LIKE '%1%'",
 ]

@@ -67,6 +67,7 @@ def verdicts(source, dialect):
         "items.extra({'b': 'missing(a)'})",
         "Func('a', function='MISSING')",
         "Func('a', 'b', function='own')",
+        "Func('a', 'b', function='split_part')",
         "Func('a', template='%(expressions)s::text')",
         "class A(models.Aggregate): pass\nclass B(A): function = 'missing'",
         "class A(Func): arg_joiner = ' @> '; template = '%(expressions)s'",
@@ -91,6 +92,7 @@ def test_sql_is_found_wherever_a_project_writes_it(parse, dialect, code):
         "cursor.execute(f'SELECT {columns} FROM {table} WHERE a IN ({marks})')",
         "sql = 'UPDATE t'\nsql += ' SET a = 1'\ncursor.execute(sql)",
         "Func('a', function='own'), Func(*many, function='coalesce'), RawSQL('a DESC', [])",
+        "Func(function='NOW'), Func('a', b, c, function='jsonb_set'), Func(*many, function='split_part')",
         "class A(Func):\n function = 'missing'\n def as_sqlite(self): pass",
     ],
 )
@@ -210,6 +212,10 @@ OBSTACLES = {
             profile = HStoreField()
         class Slug(models.Func):
             def as_postgresql(self): pass
+        ORDERS = [
+            models.functions.Collate("name", "und-x-icu"),
+            models.functions.Collate("name", "sv-x-icu"),
+        ]
     """,
     "shop/tools.py": """
         def on_postgresql():
@@ -264,7 +270,8 @@ def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
         "such as:\n  shop/models.py:5\n",
         "scripts/stock.py:5: this SQL is put together at run time",
         "scripts/old.py:1: the file cannot be read",
-        "9 findings in 9 Python files.",
+        "shop/models.py:14: The collation 'sv-x-icu'",
+        "10 findings in 9 Python files.",
     ):
         assert expected in said, said
     assert status == 1
