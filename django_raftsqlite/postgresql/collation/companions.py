@@ -10,14 +10,11 @@ from contextlib import closing
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-import apsw
-
 from ...common.unhooked import UnhookedConnection
-from ...exceptions import Error
 from ...sqlite.determinism.functions import register
 from ...sqlite.service_tables import COMPANION, PREFIX
 from ...sqlite.sql.table_keys import index_terms
-from ...sqlite.text import folded, has_keyword, outer_tokens, quoted, tokens
+from ...sqlite.text import folded, has_keyword, outer_tokens, quoted, tokens, without_comments
 from .. import functions
 from ..functions.collation import EN_US
 from ..inverted.catalog import LookUp, is_stub
@@ -73,7 +70,9 @@ def _opening(sql: str) -> int:
 
 
 @lru_cache(maxsize=4096)
-def _companions(name: str, sql: str, *indexes: str) -> dict[tuple[str, ...], Companion]:
+def _companions(name: str, *statements: str) -> dict[tuple[str, ...], Companion]:
+    """Return the companions of a table by their identity, given the SQL of the table and of its indexes."""
+    sql, *indexes = map(without_comments, statements)
     table = _Table(sql)
     declared = [(terms, "1") for terms in table.uniques]
     declared += [(definitions(each), index_terms(each)[1].strip()) for each in indexes if not is_stub(each)]
@@ -147,5 +146,5 @@ def _gives_text(expression: str, row: str) -> bool:
             connection.create_scalar_function(name, lambda *_: "text", count)
         try:
             return bool(connection.execute(f"SELECT typeof({expression}) FROM (SELECT {row})").get == "text")
-        except (apsw.Error, Error, ValueError):  # such as a cast to a number, or a function of the project's
+        except Exception:  # such as a cast to a number, or a function of the project's
             return False

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import NoneType
 from typing import Any, Final
 
+from django.db.models import Field
 from django.db.models.expressions import Col, Func, RawSQL
 from django.db.models.functions import Collate
 from django.db.models.sql import InsertQuery, Query
@@ -34,6 +36,11 @@ def is_text(node: Any) -> bool:
     return types.type_of_field(field) == types.TEXT
 
 
+def _is_untyped(node: Any) -> bool:
+    """Return whether an expression takes the type of what it is compared with, as NULL and raw SQL do."""
+    return type(types.declared_field(node)) in {NoneType, Field} and not is_text(node)
+
+
 def default_collation(compiler: Any) -> str:
     """Return the collation of a text that has none of its own."""
     return EN_US if compiler.connection.collation and _reads_or_writes(compiler.query) else BINARY
@@ -46,9 +53,14 @@ def _reads_or_writes(query: Any) -> bool:
 
 def collation_of(compiler: Any, *operands: Any) -> str | None:
     """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
-    if not (_reads_or_writes(compiler.query) and all(map(is_text, operands))):
+    texts = [each for each in operands if is_text(each)]
+    if (
+        not texts
+        or not _reads_or_writes(compiler.query)
+        or sum(map(_is_untyped, operands)) + len(texts) < len(operands)
+    ):
         return None
-    reasons = (reason for each in operands for reason in _reasons(each, compiler.connection, is_whole=True))
+    reasons = (reason for each in texts for reason in _reasons(each, compiler.connection, is_whole=True))
     _, name = max(reasons, key=lambda reason: reason[0], default=(_DEFAULT, "default"))
     name = default_collation(compiler) if name == "default" else name
     return name if name in _OURS else None

@@ -56,22 +56,26 @@ class SortingByKeys:
         order_by, group_by = super().in_index_order(order_by, group_by)  # type: ignore[misc]
         if not self.connection.collation or self.query.combinator:
             return order_by, group_by
-        if group_by and Shortcut.GROUPING.is_on:
-            group_by = self._grouped_by_keys([_sorted_by(term) for term, _ in order_by], group_by)
-        if not Shortcut.INDEX_TERMS.is_on:
-            return order_by, group_by
-        equalities = list(filter(self._is_equality, conditions_of(self.where, AND)))
-        fixed = [each.lhs for each in equalities if isinstance(each.rhs, str)]  # SQLite cannot tell that of a key
-        order_by = [(term, sql) for term, sql in order_by if _sorted_by(term) not in fixed]
         columns = [_sorted_by(term) for term, _ in order_by]
-        if needed := [each for each in equalities if _precedes(each.lhs, self._compared_columns(columns))]:
+        if not (compared := self._compared_columns(columns)):
+            return order_by, group_by
+        if group_by and Shortcut.GROUPING.is_on:
+            group_by = self._grouped_by_keys(columns, group_by)
+        return self._for_companions(order_by, compared) if Shortcut.INDEX_TERMS.is_on else order_by, group_by
+
+    def _for_companions(self, order_by: list[Any], compared: list[Any]) -> list[Any]:
+        """Tell SQLite that a fixed text has a fixed key, and return the rest of the order."""
+        equalities = list(filter(self._is_equality, conditions_of(self.where, AND)))
+        if needed := [each for each in equalities if _precedes(each.lhs, compared)]:
             terms = (Rewritten(each, by_keys, models.BooleanField()) for each in needed)
             self.where = WhereNode([*conditions_of(self.where, AND), *terms])
-        if self._lists_values and columns and self._has_key(columns[0]):
+        fixed = [each.lhs for each in equalities if isinstance(each.rhs, str)]
+        order_by = [(term, sql) for term, sql in order_by if _sorted_by(term) not in fixed]
+        if self._lists_values and order_by and self._has_key(_sorted_by(order_by[0][0])):
             # The plain index leads from one value to the next. A plus keeps SQLite from reading a whole companion.
             term, (sql, *rest) = order_by[0]
             order_by[0] = term, (f"+{sql}", *rest)
-        return order_by, group_by
+        return order_by
 
     @property
     def _lists_values(self) -> bool:
