@@ -100,13 +100,13 @@ def _usage(action: Action) -> str:
         return f"[--timeout {action.default:g}]"
     if _is_command(action):
         return "[-- COMMAND ...]"
-    needed = action.required if action.option_strings else action.nargs != "?"
+    needed = action.required if action.option_strings else action.nargs not in {"?", "*"}
     return _name(action) if needed else f"[{_name(action)}]"
 
 
 def _name(action: Action) -> str:
     value = action.metavar or (f"{{{','.join(map(str, action.choices))}}}" if action.choices else action.dest.upper())
-    if action.nargs == "+":
+    if action.nargs in {"+", "*"}:
         value = f"{value} ..."
     if not action.option_strings:
         return str(value)

@@ -68,11 +68,19 @@ class Assessment:
         if is_file:  # it keeps its options, which the temporary database lacks
             messages += check_alias(DEFAULT_DB_ALIAS, {**database, "ENGINE": ENGINE})
         with temporary_databases():
-            messages += checks.run_checks(databases=[DEFAULT_DB_ALIAS])
+            messages += self._run_checks()
             self._read_files(connections[DEFAULT_DB_ALIAS])
         found = [_of_check(each) for each in reversed(messages) if _concerns_the_move(each)]
         # A model's fault is repeated for each alias.
         self.checks = [*{each._replace(what="") if each.path else each: each for each in found}.values()]
+
+    def _run_checks(self) -> Iterator[checks.CheckMessage]:
+        for check in checks.registry.registry.get_checks():
+            try:
+                yield from check(app_configs=None, databases=[DEFAULT_DB_ALIAS])
+            except Exception as error:  # a module may query its tables when a check imports it
+                what = f"A system check failed on the empty temporary database: {type(error).__name__}: {error}"
+                self.unseen.append(Finding("", 0, what))
 
     def _read_files(self, connection: Any) -> None:
         configuration = configure(connection.alias, connection.settings_dict)

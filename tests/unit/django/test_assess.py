@@ -204,7 +204,11 @@ SITE = {
     """,
 }
 OBSTACLES = {
-    "config.py": 'DATABASES["reports"] = {**DATABASES["default"], "TEST": {"MIRROR": "default"}}',
+    "config.py": """
+        DATABASES["reports"] = {**DATABASES["default"], "TEST": {"MIRROR": "default"}}
+        ROOT_URLCONF = "shop.urls"
+    """,
+    "shop/urls.py": "from .models import Item; urlpatterns = list(Item.objects.all())",
     "shop/models.py": """
         from django.contrib.postgres.fields import HStoreField
         from django.contrib.postgres.functions import TransactionNow
@@ -271,11 +275,25 @@ def test_each_obstacle_has_its_place_and_nothing_is_run_or_changed(tmp_path):
         "scripts/stock.py:5: this SQL is put together at run time",
         "scripts/old.py:1: the file cannot be read",
         "shop/models.py:14: The collation 'sv-x-icu'",
-        "10 findings in 9 Python files.",
+        "no such table: shop_item",
+        "10 findings in 10 Python files.",
     ):
         assert expected in said, said
     assert status == 1
     assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.slow
+def test_a_sqlite_site_hears_of_its_options_and_of_the_packages_that_it_names(tmp_path):
+    old = '{"ENGINE": "django.db.backends.sqlite3", "NAME": "old.db", "OPTIONS": {"check_same_thread": False}}'
+    add(tmp_path, SITE | {"shop/migrations/0001_initial.py": "from django.db.migrations import Migration"})
+    add(tmp_path, {"config.py": f"DATABASES['default'] = {old}; import sys; sys.path.append('site-packages')"})
+    add(tmp_path, {"site-packages/library/__init__.py": "DATABASES['default']['ENGINE'].endswith('sqlite3')"})
+    status, said = manage(tmp_path, "raft", "assess", "library")
+    for expected in ("check_same_thread", "library/__init__.py:1: ENGINE", ".setdefault(", "2 findings"):
+        assert expected in said, said
+    assert (status, list(tmp_path.glob("old.db*"))) == (1, [])
+    assert manage(tmp_path, "raft", "assess", "nowhere")[0] == 2
 
 
 @pytest.mark.slow

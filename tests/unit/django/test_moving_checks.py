@@ -63,7 +63,7 @@ def test_the_setup_for_a_postgresql_site_keeps_its_answers_order_and_locks(tmp_p
     assert found.read_committed
 
 
-@pytest.mark.parametrize("words", ["runcluster", "raft serve", "raft node", "raft snapshot"])
+@pytest.mark.parametrize("words", ["runcluster", "raft serve", "raft node", "raft copy --from default --to default"])
 def test_a_command_prints_both_setups_to_a_project_that_has_neither(monkeypatch, words):
     use_databases(monkeypatch, default={"ENGINE": SQLITE, "NAME": "old.sqlite3"})
     with pytest.raises(CommandError) as caught:
