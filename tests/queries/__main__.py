@@ -12,6 +12,7 @@ from .databases import running_databases
 
 # isort: split
 from .cases import EQUAL_ERROR, FAILURE, REFUSED, Outcome, Runner
+from .costs import CostRunner, Meter
 from .grammar import BASE, TEMPLATES, Template
 
 
@@ -48,14 +49,15 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", default=(), choices=families, help="only these families, and the base")
     parser.add_argument("--shrink", type=int, default=20, help="how many failures to shrink; default: %(default)s")
     parser.add_argument("--show", metavar="OUTCOME", help="also print the cases whose outcome contains this text")
+    parser.add_argument("--costs", action="store_true", help="compare the work with and without the shortcuts")
     options = parser.parse_args()
     warnings.simplefilter("ignore")  # of naive datetimes, and of odd regular expressions
     counts: Counter[str] = Counter()
     reasons: Counter[str] = Counter()
     groups: list[Group] = []
     shrunk = 0
-    with running_databases() as databases:
-        runner = Runner(databases, options.only)
+    with (meter := Meter()).counting_calls(), running_databases() as databases:
+        runner = CostRunner(databases, meter) if options.costs else Runner(databases, options.only)
         for seed in options.seed or range(options.start, options.start + options.seeds):
             outcome = runner.run_seed(seed)
             counts[outcome.kind] += 1

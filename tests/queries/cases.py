@@ -12,9 +12,11 @@ from typing import Any
 from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
+from django_raftsqlite.postgresql.shortcuts import switched_off
+
 from . import features  # noqa: F401 - adds the templates and tables
 from .databases import Answer, Databases, answer_of, as_default, rolled_back
-from .differences import Difference, is_listed_refusal, listed_kind
+from .differences import DEPEND_ON_PLAN, Difference, is_listed_refusal, listed_kind
 from .features.base import ITEM_TYPE, SHELF_TYPE
 from .grammar import BASE, NAMES, Grammar, Tree
 from .tables import SEEDS_PER_DATASET, TABLES, Table
@@ -83,7 +85,19 @@ class Runner:
         return self.run(Case(seed, self.grammar.case(seed)))
 
     def run(self, case: Case) -> Outcome:
-        expected, seen = self._answers(case, case.tree.code, writes=case.tree.symbol == "any.write")
+        """Run a case on PostgreSQL, and here with and without the shortcuts. Return the worse outcome."""
+        writes = case.tree.symbol == "any.write"
+        expected, seen = self._answers(case, case.tree.code, writes)
+        outcome = self._judged(case, expected, seen)
+        with switched_off():
+            plain = self._answer(self.databases.here, case, case.tree.code, writes)
+            if plain != seen and (other := self._judged(case, expected, plain)).kind == FAILURE:
+                return other
+        if plain != seen and plain.error is seen.error is None and outcome.kind not in {EQUAL, *DEPEND_ON_PLAN}:
+            return replace(outcome, kind=FAILURE)
+        return outcome
+
+    def _judged(self, case: Case, expected: Answer, seen: Answer) -> Outcome:
         if expected == seen:
             kind = EQUAL if expected.error is None else EQUAL_ERROR
         elif is_listed_refusal(seen.error):

@@ -103,6 +103,9 @@ def listed(name: str) -> Callable[[Rule], Rule]:
     return lambda rule: RULES.setdefault(name, rule)
 
 
+DEPEND_ON_PLAN = ("Of equal decimals with different places", "The last digits of a float")
+"""The differences that depend on the order of the rows. No other one excuses a value that a shortcut changes."""
+
 REFUSALS = {
     "with a filter in a frame that begins after": "in a window frame that begins after the current row",
     r"Extract\(\.\.\., '(?!(epoch|(iso_)?(year|week_day)|quarter|month|week|day|hour|minute|second)')": (

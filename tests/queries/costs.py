@@ -1,0 +1,170 @@
+"""Compares the work of random queries with and without the shortcuts, on the shop of ``skewed.py``."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass, replace
+from functools import wraps
+from typing import Any
+from unittest.mock import patch
+
+import apsw
+from django.db import transaction
+
+from django_raftsqlite.gateway import Gateway
+from django_raftsqlite.postgresql.inverted import catalog, filing, upkeep
+from django_raftsqlite.postgresql.shortcuts import switched_off
+from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
+
+from . import skewed
+from .cases import EQUAL, FAILURE, Case, Outcome, Runner
+from .databases import Answer, Databases, as_default
+
+SEEDS_PER_SHOP = 100
+FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 15_000, 500
+STEPS_PER_CALL = 50
+"""The fewest of SQLite's steps that take as long as a call of Python. Quick expressions trade calls for steps."""
+
+
+@dataclass
+class Work:
+    """SQLite's steps and its calls of Python, on all connections, so that trials of a query count too."""
+
+    steps: int = 0
+    calls: int = 0
+
+    def is_bounded_by(self, plain: Work) -> bool:
+        spared = STEPS_PER_CALL * max(plain.calls - self.calls, 0)
+        has_few_steps = self.steps <= FACTOR * (plain.steps + spared) + SPARE_STEPS
+        return has_few_steps and self.calls <= FACTOR * plain.calls + SPARE_CALLS
+
+
+class Meter:
+    """Measures work. It sees the calls of those connections that are opened within :meth:`counting_calls`."""
+
+    def __init__(self) -> None:
+        self._work, self._traced = Work(), weakref.WeakSet[Any]()
+
+    @contextmanager
+    def counting_calls(self) -> Iterator[None]:
+        scalar, window = FunctionRegistry.create_function, FunctionRegistry.create_window_function
+
+        def create_function(registry: Any, name: str, count: int, function: Any, **options: Any) -> None:
+            scalar(registry, name, count, function and self._counted(function), **options)
+
+        def create_window_function(registry: Any, name: str, count: int, maker: Any) -> None:
+            def make() -> Any:
+                self._work.calls += 1
+                return _Steps(aggregate := maker(), self._counted(aggregate.step))
+
+            window(registry, name, count, make)
+
+        with patch.multiple(
+            FunctionRegistry, create_function=create_function, create_window_function=create_window_function
+        ):
+            yield
+
+    def _counted(self, function: Any) -> Any:
+        @wraps(function)
+        def counted(*arguments: Any) -> Any:
+            self._work.calls += 1
+            return function(*arguments)
+
+        return counted
+
+    def measure(self, function: Callable[[], Any]) -> tuple[Any, Work]:
+        """Return a function's result and its work."""
+        for connection in set(apsw.connections()) - set(self._traced):
+            with suppress(apsw.ConnectionClosedError, apsw.ThreadingViolationError):
+                connection.trace_v2(apsw.SQLITE_TRACE_PROFILE, self._note, id=Meter)
+                self._traced.add(connection)
+        self._work = Work()
+        return function(), replace(self._work)
+
+    def _note(self, event: dict[str, Any]) -> None:
+        self._work.steps += event["stmt_status"]["SQLITE_STMTSTATUS_VM_STEP"]
+
+
+@dataclass
+class _Steps:
+    """An aggregate with another ``step``."""
+
+    aggregate: Any
+    step: Any
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.aggregate, name)
+
+
+class CostRunner(Runner):
+    """Runs the queries of the shop. A case fails if an answer differs, or if the shortcuts cost too much."""
+
+    def __init__(self, databases: Databases, meter: Meter) -> None:
+        super().__init__(databases, ["skewed", "orderings"])
+        self.meter, self.tables = meter, []
+        self.works = Work(), Work()
+        """The work of the last case, with and without the shortcuts."""
+        self._shop: int | None = None
+        with databases.postgresql.cursor() as cursor:
+            cursor.execute("CREATE EXTENSION IF NOT EXISTS pg_trgm")
+
+    def run_seed(self, seed: int) -> Outcome:
+        return self.run(Case(seed, self.grammar.case(seed, "shop.query")))
+
+    def run(self, case: Case) -> Outcome:
+        self.load(case.seed // SEEDS_PER_SHOP)
+        expected = self._answer(self.databases.postgresql, case, case.tree.code, False)
+        (seen, quick), (plain, work) = self._measured(case, nullcontext()), self._measured(case, switched_off())
+        self.works = quick, work
+        is_right = expected == seen == plain and expected.error is None and quick.is_bounded_by(work)
+        return Outcome(case, EQUAL if is_right else FAILURE, expected, seen if seen != expected else plain)
+
+    def _measured(self, case: Case, way: Any) -> tuple[Answer, Work]:
+        with way:
+            return self.meter.measure(lambda: self._answer(self.databases.here, case, case.tree.code, False))
+
+    def describe(self, outcome: Outcome) -> str:
+        self.run(outcome.case)
+        statistics = skewed.STATISTICS[outcome.case.seed // SEEDS_PER_SHOP % 3]
+        work = f"with {statistics} statistics, {self.works[0]} instead of {self.works[1]}"
+        return f"{super().describe(outcome)}\n  work:       {work}"
+
+    def load(self, shop: int) -> None:
+        """Fill both databases with a shop's rows, build the inverted indexes, and take the shop's statistics."""
+        if shop == self._shop:
+            return
+        statistics = skewed.STATISTICS[shop % 3]
+        for connection in self.databases:
+            with as_default(connection), patch.object(upkeep, "wake"):
+                with connection.schema_editor() as editor:
+                    for model in skewed.MODELS if self._shop is not None else ():
+                        editor.delete_model(model)
+                with connection.schema_editor() as editor:
+                    for model in skewed.MODELS:
+                        editor.create_model(model)
+                is_ours = connection is self.databases.here
+                if is_ours and statistics == "old":
+                    _fill(connection, f"before {shop}", analyze=True)
+                _fill(connection, str(shop), analyze=statistics == "fresh" or not is_ours)
+                if is_ours:
+                    _build_indexes(connection)
+        self._shop = shop
+
+
+def _fill(connection: Any, seed: str, *, analyze: bool) -> None:
+    for model, rows in zip(skewed.MODELS, skewed.rows(seed), strict=True):
+        with transaction.atomic(), connection.cursor() as cursor:
+            cursor.execute(f"DELETE FROM {model._meta.db_table}")
+            model.objects.bulk_create(rows)
+        if analyze:
+            connection.cursor().execute(f"ANALYZE {model._meta.db_table}")
+
+
+def _build_indexes(connection: Any) -> None:
+    node = Gateway.behind(connection)
+    filer = filing.Filer(node, node.config.timeout)
+    for index in catalog.stored(connection.schema_editor().look_up):
+        while filer.step(index.definition) is not None:
+            pass
