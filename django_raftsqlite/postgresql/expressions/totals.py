@@ -109,7 +109,7 @@ class Rows:
             return self._with_rest(groups, shown, units.rare, slow)
         # That aggregate is called even for a group without rare rows, so those are cut into groups of digits too.
         if units.bound > _GROUP**2:
-            groups.append((literal(0), units.places - 2 * _DIGITS))
+            groups.append((fill("0 * ({0})", groups[0][0]), units.places - 2 * _DIGITS))  # NULL where the count is
         parts = []
         for group, places in groups:
             digits = fill(f"pg1_decimal_multiply({{0}}, '1e{places}')", slow)
@@ -130,8 +130,8 @@ class Rows:
         """Add quotients of 12, 16 or 20 places by long division, ten places at a time."""
         is_quotient = getattr(self._source, "connector", None) == "/"
         fraction = fraction_of(self._source, self._compiler) if is_quotient else None
-        if fraction is None or max(each.places for each in fraction) > 8:
-            return None
+        if fraction is None or any(each.places > 8 or each.varying for each in fraction):
+            return None  # a quotient has at least the places of its operands
         dividend, divisor = fraction[0].padded(fraction[1].places), fraction[1].limited(4 * 10**8)
         one, shift = 10**divisor.places, dividend.places - divisor.places
         operands = [fill("CAST({0} AS INTEGER)", each.sql) for each in (dividend, divisor)]
