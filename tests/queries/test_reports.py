@@ -12,8 +12,9 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+import sqlparse
 from django.db import connection
-from django.db.models import Sum, Window
+from django.db.models import Q, Sum, Window
 from django.db.models.functions import ExtractWeekDay, TruncDate, TruncMonth, TruncTime
 from django.test import override_settings
 from django.test.utils import CaptureQueriesContext
@@ -199,6 +200,13 @@ def test_a_rewritten_query_may_lock_rows(databases: Databases) -> None:
             return list(eval(f"{rows}.values_list(TruncHour(Coalesce('paid', 'at')), F('price') / 3)", NAMES))
 
     assert databases.same(locked).value
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "Africa/Casablanca"])
+def test_a_profiler_can_format_the_sql_of_twelve_monthly_sums(databases: Databases, zone: str) -> None:
+    with as_default(databases.here), timezone.override(zone), CaptureQueriesContext(connection) as queries:
+        Sale.objects.aggregate(**{f"m{n}": Sum("price", filter=Q(at__month=n)) for n in range(1, 13)})
+    assert sqlparse.format(queries[0]["sql"], reindent=True).count("FILTER") == 12
 
 
 def test_the_logged_sql_of_a_report_can_be_run(databases: Databases) -> None:

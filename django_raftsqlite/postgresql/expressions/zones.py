@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import datetime, timedelta, tzinfo
 from functools import lru_cache
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
 from ..functions.times import zone
@@ -16,6 +16,8 @@ _EPOCH: Final = datetime(1970, 1, 1)
 _STRIDE: Final = 3 * 86_400
 """No zone has changed its offset twice within so many seconds."""
 _YEARS_BACK, _YEARS_AHEAD = 35, 10
+_LISTED_YEARS, _MOST_ERAS = 10, 20
+"""The limits on the changes that no yearly rule describes. A report repeats a table for each of its columns."""
 
 
 class Period(NamedTuple):
@@ -82,19 +84,78 @@ def table(stored: str, local: str) -> Table:
     """Return the table for two zones. Its `+` keeps SQLite from trying to read each text as a number."""
     year = min(max(datetime.now().year, 2026), 9000)  # a project's tests may set any date
     found = periods(stored, local, datetime(year - _YEARS_BACK, 1, 1), datetime(year + _YEARS_AHEAD, 1, 1))
-    recent = f"+{{0}} BETWEEN '{found[0].start.year}' AND '{found[-1].end.year}'"
-    hours = [each.shift / timedelta(hours=1) for each in found]
+    eras = _eras(found)
+    end = next((each.start for each in eras if each.start.year > year + 1), found[-1].end)
+    first = max(place for place, each in enumerate(eras) if each.start.year < year - _LISTED_YEARS)
+    eras = [each for each in eras[first:] if each.start < end][-_MOST_ERAS:]
+    start = eras[0].start
+    recent = f"+{{0}} >= '{_short(start)}' AND +{{0}} < '{_short(end)}'"
+    hours = [each.shift / timedelta(hours=1) for each in found if start < each.end and each.start < end]
     earliest, latest = math.ceil(max(-min(hours), 0)), math.floor(23 - max(hours))
     same_day = f"substr({{0}}, 12, 2) BETWEEN '{earliest:02}' AND '{latest:02}' AND {recent}"
-    return Table(f"iif({recent}, {_tree(found)}, NULL)", same_day)
+    return Table(f"iif({recent}, {_tree(eras)}, NULL)", same_day)
 
 
-def _tree(found: list[Period]) -> str:
-    if len(found) == 1:
-        return f"'{found[0].shift.total_seconds():.0f} seconds'"
-    middle = len(found) // 2
-    border = str(found[middle].start).removesuffix(":00:00")
-    return f"iif(+{{0}} < '{border}', {_tree(found[:middle])}, {_tree(found[middle:])})"
+class _Era(NamedTuple):
+    """The stored times from ``start`` until the next era, and the template of their shift."""
+
+    start: datetime
+    shift: str
+
+
+def _eras(found: list[Period]) -> list[_Era]:
+    """Return an era for each period, but only one for all of the last years that follow a yearly rule."""
+    runs = (list(run) for _, run in groupby(found, lambda each: each.shift))
+    found = [run[0]._replace(end=run[-1].end) for run in runs]
+    eras = [_Era(each.start, _modifier(each)) for each in found]
+    for first in range(1, len(found) - 4):
+        if rule := _yearly_rule(found[first - 1 :]):
+            return [*eras[:first], _Era(found[first].start, rule)]
+    return eras
+
+
+def _yearly_rule(found: list[Period]) -> str | None:
+    """Return the template of the shift, if the periods alternate on the same two weekdays of every year."""
+    outer, inner = found[::2], found[1::2]
+    years = list(range(inner[0].start.year, found[-1].end.year))
+    if any([each.start.year for each in half] != years for half in (inner, outer[1:])):
+        return None
+    if any(len({each.shift for each in half}) > 1 for half in (inner, outer)):
+        return None
+    begins, ends = (_weekly_change([each.start for each in half]) for half in (inner, outer[1:]))
+    if begins is None or ends is None:
+        return None
+    day, week = "substr({0}, 6, 5)", timedelta(days=7)
+    surely = f"{day} BETWEEN '{begins[0] + week:%m-%d}' AND '{ends[0] - timedelta(days=1):%m-%d}'"
+    perhaps = f"{day} BETWEEN '{begins[0]:%m-%d}' AND '{ends[0] + week:%m-%d}'"
+    exactly = f"+{{0}} >= {begins[1]} AND +{{0}} < {ends[1]}"
+    return f"iif({surely} OR {perhaps} AND {exactly}, {_modifier(inner[0])}, {_modifier(outer[0])})"
+
+
+def _weekly_change(changes: list[datetime]) -> tuple[datetime, str] | None:
+    """Return a yearly change's earliest day and the template of its time, if it keeps to one weekday of a week."""
+    days = sorted(each.replace(year=2000) for each in changes)
+    if len({(each.weekday(), each.time()) for each in changes}) > 1 or (days[-1] - days[0]).days > 6:
+        return None
+    if not 3 <= days[0].month <= 11:  # the week must not depend on a leap day, or reach the next year
+        return None
+    weekday = changes[0].isoweekday() % 7
+    return days[0], f"datetime(substr({{0}}, 1, 5) || '{days[0]:%m-%d %H:%M:%S}', 'weekday {weekday}')"
+
+
+def _modifier(period: Period) -> str:
+    return f"'{period.shift.total_seconds():.0f} seconds'"
+
+
+def _short(moment: datetime) -> str:
+    return str(moment).removesuffix(":00:00")
+
+
+def _tree(eras: list[_Era]) -> str:
+    if len(eras) == 1:
+        return eras[0].shift
+    middle = len(eras) // 2
+    return f"iif(+{{0}} < '{_short(eras[middle].start)}', {_tree(eras[:middle])}, {_tree(eras[middle:])})"
 
 
 def midnight(stored: str, local: str, day: datetime) -> tuple[datetime, datetime]:
