@@ -82,6 +82,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
+    _changes_at_begin = 0
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
 
     def __init__(self, settings_dict: dict[str, Any], alias: str = "default") -> None:
@@ -209,6 +210,15 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def make_cursor(self, cursor: Any) -> utils.CursorWrapper:
         return _FetchingWrapper(cursor, self)
+
+    def _start_transaction_under_autocommit(self) -> None:
+        self._changes_at_begin = self.connection.total_changes
+        super()._start_transaction_under_autocommit()  # type: ignore[misc]
+
+    def _uncommitted_changes(self) -> int:
+        """Return the number of rows that the open ``atomic()`` block has written."""
+        is_open = self.in_atomic_block and self.commit_on_exit and self.connection is not None
+        return self.connection.total_changes - self._changes_at_begin if is_open else 0
 
     def _commit(self) -> None:
         try:

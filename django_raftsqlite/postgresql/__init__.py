@@ -10,7 +10,8 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.
-- ``probing`` tells whether some conditions leave only a few rows.
+- ``shortcuts`` names those forms and can switch them off. ``choosing`` keeps them only where ``probing`` shows that
+  they are cheap.
 - ``constraints``, ``clock_uses`` and ``columns`` are parts of the schema editor.
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
 - ``collation`` gives text the order of a locale, and builds the indexes for it.

@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from typing import Any
 
 import django
@@ -65,9 +65,11 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if type(node) is Col or (type(node) is WhereNode and all(map(_is_plain_equality, node.children))):
             return super().compile(node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
-            if self.is_executing and not isinstance(self, _Writing) and Shortcut.SEMI_JOINS.is_on:
+            if not isinstance(self, _Writing):
                 node = with_semi_joins(node, self)
-            node = self.narrowed(with_index_terms(node, self) if Shortcut.INDEX_TERMS.is_on else node)
+            if (indexed := with_index_terms(node, self)) is not node and self.takes(Shortcut.INDEX_TERMS):
+                node = indexed
+            node = self.narrowed(node)
         own_sql.warn_of_ignored_method(node.__class__)
         translations = translations_of(node.__class__)
         if translations and not is_customized(node):
@@ -119,10 +121,13 @@ class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.S
             return super().execute_sql(*args, **kwargs)
 
     def as_sql(self, with_limits: bool = True, with_col_aliases: bool = False) -> Any:
+        return self.cheapest(lambda: self._select(with_limits, with_col_aliases))
+
+    def _select(self, with_limits: bool, with_col_aliases: bool) -> Any:
         query = self.query
         # Django puts a filter on a window around a copy of the query, and then that copy comes here.
         if query.distinct_fields and not (self.numbers_rows or query.combinator or query.where.contains_over_clause):
-            return distinct.first_of_each_group(self, partial(SQLCompiler.as_sql, self), with_limits=with_limits)
+            return distinct.first_of_each_group(self, self._select, with_limits=with_limits)
         with self.connection.wrap_database_errors:
             sql, params = super().as_sql(with_limits, with_col_aliases)
             return sql, bound(params)
@@ -275,6 +280,13 @@ class _Writing(Translating):
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         return self._executed("execute_sql", *args, **kwargs)
+
+    def compile(self, node: Any) -> Any:
+        write = super().compile
+        if node is not self.query.where:
+            return write(node)
+        select = f"SELECT 1 FROM {self.quote_name_unless_alias(self.query.base_table)} WHERE "
+        return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
 
     def _executed(self, method: str, *args: Any, **kwargs: Any) -> Any:
         """Run a write. While the cluster is being upgraded, one that needs our functions runs as it did before."""

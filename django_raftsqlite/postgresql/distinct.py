@@ -71,18 +71,14 @@ def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], st
     outer = [(value, direction) for value, direction in ordering if value in keys]
     columns += [(None, value, f"group {place}") for place, (value, _) in enumerate(outer)]
     order_of_groups = [f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer)]
-    if Shortcut.DISTINCT.is_on and _can_look_up_groups(
-        compiler, [nodes[keys.index(value)] for value, _ in outer], within
-    ):
+    if _can_look_up_groups(compiler, [nodes[keys.index(value)] for value, _ in outer], within):
         _keep_first_rows(compiler, [sql for (sql, _), _ in outer], order_of_groups, within)
     return columns, ", ".join(order_of_groups)
 
 
 def _can_look_up_groups(compiler: Any, keys: list[Any], within: list[Sql]) -> bool:
-    """Return whether it is right and quick to find the first row of each group through an index."""
+    """Return whether it is right and promising to find the first row of each group through an index."""
     query = compiler.query
-    if query.high_mark is None and query.where:
-        return False  # SQLite might prefer the index of the filter, and read all of its rows for each group
     if any(has_keyword(sql, "OVER") for sql, _ in (*within, *(sql for _, sql, _ in compiler.select))):
         return False  # a window sees the other rows too
     if not all(is_column(each) and each.alias == query.base_table for each in keys):
@@ -107,7 +103,7 @@ def _groups(rows: Sql, condition: Sql, keys: list[str], order: list[str], limit:
 def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str], within: list[Sql]) -> None:
     """Restrict the inner query to the first row of each group, up to the end of the slice."""
     query = compiler.query
-    if (source := rows_and_condition(compiler)) is None:
+    if (source := rows_and_condition(compiler)) is None or not compiler.takes(Shortcut.DISTINCT):
         return
     rows, condition = source
     groups = _groups(*source, keys, order_of_groups, compiler.connection.ops.limit_offset_sql(0, query.high_mark))

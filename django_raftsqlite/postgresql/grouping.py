@@ -97,6 +97,7 @@ class GroupingByKeys:
     query: Any
     where: Any
     compile: Any
+    takes: Any
     _keys: tuple[Any, ...] = ()
     _single: set[str]
 
@@ -125,7 +126,9 @@ class GroupingByKeys:
         is_sorted_by_row = all(is_column(each) and each.alias == self._keys[0].alias for each in columns)
         if not is_sorted_by_row or not lead_an_index(columns[:1], self.where):
             return order_by, group_by
-        if any(each.target.null for each in columns) or not Shortcut.GROUPING.is_on:  # GROUP BY cannot put NULL last
+        if any(each.target.null for each in columns) or not self.takes(
+            Shortcut.GROUPING
+        ):  # GROUP BY cannot put NULL last
             return order_by, group_by
         missing = [key for key in self._keys if key.target not in {each.target for each in columns}]
         added = [models.OrderBy(key, descending=order_by[-1][0].descending) for key in missing]
@@ -152,5 +155,5 @@ def source_of_extremes(compiler: Any) -> Sql | None:
             return None
         if column.alias not in query.alias_map:  # of an outer query
             return None
-    found = rows_and_condition(compiler) if Shortcut.GROUPING.is_on else None
+    found = rows_and_condition(compiler) if compiler.takes(Shortcut.GROUPING) else None
     return found and fill("{0} WHERE {1}", *found)

@@ -69,6 +69,11 @@ def is_column(node: Any) -> bool:
     return type(node) is Col and hasattr(node.target, "model")
 
 
+def is_indexed(node: Any) -> bool:
+    """Return whether a node is a column of a declared index."""
+    return is_column(node) and node.target.name in indexes_of(node.target.model).plain
+
+
 def connects(node: Any, *connectors: str) -> bool:
     """Return whether a node joins conditions by one of these connectors, and is not negated."""
     return type(node) is WhereNode and not node.negated and node.connector in connectors
@@ -126,7 +131,7 @@ def _term(node: Any, compiler: Any, *, beneath_or: bool) -> Any:
         return None  # the whole disjunction may be the condition of an index
     column, _ = compiler.compile(node.lhs)
     if not ignores_case:
-        return ExtraWhere([f"{column} = {node.rhs:d}"], []) if name in indexes.plain else None
+        return ExtraWhere([f"{column} = {node.rhs:d}"], []) if is_indexed(node.lhs) else None
     if name not in indexes.upper or type_of(node.lhs) != TEXT:
         return None
     return _upper_case_term(node, column)

@@ -20,6 +20,7 @@ from .expressions.sql import fill
 from .expressions.types import type_of
 from .index_terms import conditions_of, is_column, lead_an_index, with_index_terms
 from .probing import FEW_ROWS, Probe
+from .shortcuts import Shortcut
 
 _MOST_ROWS: Final = 5000
 
@@ -28,11 +29,11 @@ def with_semi_joins(where: Any, compiler: Any) -> Any:
     """Return a WHERE clause with the added terms, or the same object if it gets none."""
     conditions = list(conditions_of(where, AND))
     subqueries = [each.lhs.query for each in conditions if _is_exists(each)]
-    if not subqueries or compiler.query.select_for_update or compiler.query.get_external_cols():
+    if not subqueries or compiler.query.select_for_update or not compiler.may_take(Shortcut.SEMI_JOINS):
         return where
     others = [each for each in conditions if _is_filter(each, compiler.query)]
     terms: list[Any] = [term for each in subqueries if _is_plain(each) and (term := _term(each, compiler, others))]
-    return WhereNode([*conditions, *terms]) if terms else where
+    return WhereNode([*conditions, *terms]) if terms and compiler.takes(Shortcut.SEMI_JOINS) else where
 
 
 def _is_exists(node: Any) -> bool:

@@ -13,11 +13,14 @@ from enum import Enum, auto
 
 
 class Shortcut(Enum):
-    """A kind of quicker SQL. The comments name the modules that write it."""
+    """A kind of quicker SQL. The comments name the modules that write it.
+
+    All but the first change SQLite's plan. A query that they make too dear gives them up in this order.
+    """
 
     EXPRESSIONS = auto()  # expressions.rewriting
-    INDEX_TERMS = auto()  # index_terms, expressions.days
     SEMI_JOINS = auto()  # semi_joins
+    INDEX_TERMS = auto()  # index_terms, expressions.days
     DISTINCT = auto()  # distinct
     GROUPING = auto()  # grouping
     NARROWING = auto()  # inverted.narrowing

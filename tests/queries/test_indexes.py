@@ -257,7 +257,7 @@ def test_joins_subqueries_and_writes_use_an_index(node: Gateway) -> None:
         (books.filter(author__name__contains="<17>"), [2]),
         (books.filter(Q(author__name__contains="<17>") | Q(pk=1)), [1, 2]),
         (books.filter(author__in=found), [2]),
-        (books.filter(~Exists(found.filter(pk=OuterRef("author")))), [1]),
+        (books.filter(~Exists(authors.filter(name__trigram_strict_word_similar="17", pk=OuterRef("author")))), [1]),
         (shown.filter(shown__contains="nobody"), [1]),
     ):
         assert uses_index(query)

@@ -8,6 +8,8 @@ from typing import Any, Final
 from django.db.models import Value, functions, lookups
 from django.db.models.expressions import Col, CombinedExpression
 
+from ..index_terms import is_indexed
+from ..shortcuts import Shortcut
 from ..translations import Sql, translates
 from . import zones
 from .quick_times import whole_seconds
@@ -57,6 +59,12 @@ def _spans(node: Any) -> list[tuple[datetime | None, datetime | None]]:
     return [(border, None) if ">" in operator else (None, border)]
 
 
+def _in_range(column: Any, compiler: Any) -> Sql:
+    """Return a column for a range that Django did not write. A plus keeps SQLite from using the column's index."""
+    sql = ordinary(column, compiler)
+    return fill("+{0}", sql) if is_indexed(column) and not compiler.takes(Shortcut.INDEX_TERMS) else sql
+
+
 @rewrite
 def _on_days(node: Any, compiler: Any) -> Sql | None:
     """Return ranges of stored times, which the column's index finds. If they hold other days, the lookup stays."""
@@ -66,7 +74,7 @@ def _on_days(node: Any, compiler: Any) -> Sql | None:
     stays = indexed(node.lhs, compiler) is not None
     if len(spans) > _MAX_RANGES:
         spans, stays = [(spans[0][0], spans[-1][1])], True
-    column, ranges = ordinary(node.lhs.lhs, compiler), []
+    column, ranges = _in_range(node.lhs.lhs, compiler), []
     for start, end in spans:
         limits = []
         for day, operator, outermost in ((start, ">=", min), (end, "<", max)):
@@ -91,7 +99,9 @@ def _near_day(node: Any, compiler: Any) -> Sql | None:
         terms.append("{0} >= date({1}, '-2 days')")
     if ">" not in operator:
         terms.append("{0} < ifnull(date({1}, '+3 days'), '9999-13')")
-    parts = ordinary(node.lhs.lhs, compiler), ordinary(node.rhs, compiler), by_django(node, compiler)
+    # A day of another row has nothing else by which to find its rows.
+    column = (ordinary if node.rhs.contains_column_references else _in_range)(node.lhs.lhs, compiler)
+    parts = column, ordinary(node.rhs, compiler), by_django(node, compiler)
     return fill(f"({' AND '.join(terms)})", *parts)
 
 

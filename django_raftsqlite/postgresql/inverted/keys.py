@@ -40,6 +40,8 @@ class Need(NamedTuple):
 
 
 NOTHING: Final = Need(0, [])
+IMPOSSIBLE: Final = Need(1, [])
+"""The need of a search that no value matches, such as one for a stop word, or for any member of an empty list."""
 
 
 def _of_keys(keys: Iterable[str], least: int | None = None) -> Need:
@@ -66,7 +68,7 @@ def matching(query: queries.Query | None) -> Need | Range:
     if isinstance(query, queries.Chain):
         parts = [matching(operand) for operand in query.operands]
         return Need(1 if query.operator == queries.OR else len(parts), parts)
-    return NOTHING
+    return IMPOSSIBLE if query is None else NOTHING
 
 
 # ---- JSON and arrays
@@ -138,6 +140,8 @@ def including(part: str) -> Need:
 def resembling(text: str, threshold: float) -> Need:
     """Return what a text needs to reach a similarity, which is at most the share of the searched trigrams it has."""
     wanted, keys = _split(unicode.lower(text)), _split(folded(text))
+    if not wanted:
+        return IMPOSSIBLE
     shared = math.ceil(len(wanted) * (threshold - 1e-6))  # similarities are rounded to single precision
     return _of_keys(keys, shared - (len(wanted) - len(keys)))  # several trigrams may fold to one key
 

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from contextvars import ContextVar
 from typing import Any, Final
 
 from django.db import DatabaseError
 from django.db.models.expressions import Col
-from django.db.models.sql.compiler import SQLCompiler
 from django.db.models.sql.constants import LOUTER
 from django.db.models.sql.datastructures import BaseTable, Join
 from django.db.models.sql.where import AND, OR, WhereNode
@@ -22,44 +20,34 @@ from ...exceptions import Error
 from ...gateway import Gateway, SQLiteConnection
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.text import quoted
+from ..choosing import Choosing
 from ..expressions.sql import fill
 from ..index_terms import conditions_of, connects, is_column
-from ..shortcuts import Shortcut
+from ..shortcuts import Shortcut, switched_off
 from ..translations import Sql
 from . import catalog, upkeep
 from .catalog import ENTRIES, HAS_TRIGGERS, INDEXES, PENDING, Definition
 from .declarations import columns_of, term_of
 from .filing import FEW_PENDING
-from .keys import UNREADABLE
-from .lookups import reader_of
+from .keys import IMPOSSIBLE, UNREADABLE
+from .lookups import Search, reader_of
 from .planning import Plan, Planner
 
 _MAX_SEARCHES: Final = 32
 
-_executing: ContextVar[bool | None] = ContextVar("executing", default=None)
-"""Whether the running statement may use indexes, or None outside of one: a library may store the SQL in a view."""
 
-
-class Narrowing(SQLCompiler):
+class Narrowing(Choosing):
     """The part of the compilers that uses inverted indexes."""
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
-        token = _executing.set(_executing.get() is not False)
         try:
             return super().execute_sql(*args, **kwargs)
         except DatabaseError as error:
             # The statement's snapshot lacks the tables, or select_for_update() would have to lock them as a whole.
             if not any(f"{words} {INVERTED}" in str(error) for words in ("no such table:", "cannot lock")):
                 raise
-            _executing.set(False)
+        with switched_off(Shortcut.NARROWING):
             return super().execute_sql(*args, **kwargs)
-        finally:
-            _executing.reset(token)
-
-    @property
-    def is_executing(self) -> bool:
-        """Whether the SQL is about to run, and so may depend on this node's present data."""
-        return bool(_executing.get())
 
     def narrowed(self, where: Any) -> Any:
         """Return the query's WHERE clause, or if it has searches, a copy in which they use their indexes."""
@@ -75,7 +63,7 @@ def _searches(node: Any) -> list[Any]:
 def _with_candidates(node: Any, required: list[Any]) -> Any:
     if connects(node, AND, OR):  # only there may a search be false instead of NULL
         return WhereNode([_with_candidates(child, required) for child in node.children], node.connector)
-    return _IndexedLookup(node, required) if reader_of(node.__class__) and not node.bilateral_transforms else node
+    return _IndexedLookup(node, required) if reader_of(node.__class__) else node
 
 
 class _IndexedLookup:
@@ -88,22 +76,29 @@ class _IndexedLookup:
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         sql, params = compiler.compile(self._lookup)
-        columns = columns_of(self._lookup.lhs)
-        if not columns or not all(map(is_column, columns)):
+        columns, read = columns_of(self._lookup.lhs), reader_of(self._lookup.__class__)
+        if not (columns and all(map(is_column, columns)) and read and (search := read(self._lookup, compiler))):
             return sql, params
+        if search.need == IMPOSSIBLE:
+            return "0", []
         source = compiler.query.alias_map.get(columns[0].alias)
         if type(source) in {BaseTable, Join} and source.table_name == columns[0].target.model._meta.db_table:
             node = Gateway.behind(connection)
             with suppress(Error), node.reading() as reader:  # the query itself reports a node that cannot be read
-                if found := self._candidates(compiler, reader, source):
+                if found := self._candidates(compiler, reader, source, search):
                     return f"({found[0]} AND {sql})", [*found[1], *params]
         return sql, params
 
-    def _candidates(self, compiler: Any, reader: SQLiteConnection, source: Any) -> Sql | None:
-        look_up = catalog.looking_up(reader)
-        indexes, read = catalog.stored(look_up, source.table_name.strip('"')), reader_of(self._lookup.__class__)
-        search = read(self._lookup, compiler) if indexes and read else None
-        if search is None or {column.alias for column in columns_of(search.operand)} != {source.table_alias}:
+    def _candidates(self, compiler: Any, reader: SQLiteConnection, source: Any, search: Search) -> Sql | None:
+        look_up, columns = catalog.looking_up(reader), columns_of(search.operand)
+        if {column.alias for column in columns} != {source.table_alias}:
+            return None
+        # In a migration, the model may have another key than the committed table.
+        key = columns[0].target.model._meta.pk.column
+        indexes = [
+            each for each in catalog.stored(look_up, source.table_name.strip('"')) if each.definition.pk == key
+        ]
+        if not indexes:
             return None
         term = term_of(search.kind, search.operand, compiler.connection)
         if (index := next((each for each in indexes if each.definition.term == term), None)) is None:
@@ -117,8 +112,8 @@ class _IndexedLookup:
         pk = f"{compiler.connection.ops.quote_name(source.table_alias)}.{_name(index.definition.pk)}"
         if source.join_type == LOUTER and type(search.operand) is not Col:
             return f"({pk} IS NULL OR {pk} IN ({sql}))", params  # an expression may match without a row
-        # A correlated subquery would look all candidates up for each outer row. With a plus, they are only a filter.
-        return f"{'+' * bool(compiler.query.get_external_cols())}{pk} IN ({sql})", params
+        # With a plus, the candidates are only a filter, and leave SQLite's plan as it is.
+        return f"{'' if compiler.takes(Shortcut.NARROWING) else '+'}{pk} IN ({sql})", params
 
 
 def _name(name: str) -> str:

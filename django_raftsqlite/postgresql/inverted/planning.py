@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from ...gateway import SQLiteConnection
 from ..index_terms import indexes_of
 from ..probing import FEW_ROWS, Probe
+from ..shortcuts import Shortcut
 from .catalog import ENTRIES, Index, looking_up
 from .keys import Need, Range
 from .lookups import Search
@@ -58,9 +59,10 @@ class Planner:
     def plan(self, index: Index, search: Search) -> Plan | None:
         """Return the plan, or None if the query is faster without the index."""
         cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
-        if index.serving is None or self._others.finds_at_most(FEW_ROWS // cost):
+        leads = self._compiler.may_take(Shortcut.NARROWING)  # or else the candidates only spare some tests
+        if index.serving is None or not (leads or cost > 1) or self._others.finds_at_most(FEW_ROWS // cost):
             return None
-        most = index.serving.rows * cost if cost > 1 else self._most_candidates(index.serving.rows)
+        most = self._most_candidates(index.serving.rows, cost, leads=leads)
         pending, ranges = index.pending(self._look_up, most + 1), list(set(_ranges(search.need)))
         # Counting a common key takes time, and is needless beside a rare one.
         for entries in (_FEW_ENTRIES * cost, _FEW_ENTRIES + most // 20):
@@ -70,15 +72,15 @@ class Planner:
                 return None if rows > FEW_ROWS and self._others.finds_at_most(int(rows) // cost) else plan
         return None
 
-    def _most_candidates(self, rows: int) -> int:
+    def _most_candidates(self, rows: int, cost: int, *, leads: bool) -> int:
         """Return the number above which a scan is faster. A scan in the query's order ends with the slice."""
-        query, most = self._compiler.query, int(SHARE * rows)
-        if query.high_mark is None or query.group_by is not None or query.model is None:
+        query, most = self._compiler.query, rows * cost if cost > 1 and leads else int(SHARE * rows)
+        if not leads or query.high_mark is None or query.group_by is not None or query.model is None:
             return most
         order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
         if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
             return most
-        return min(most, FEW_ROWS + 2 * isqrt(query.high_mark * rows))
+        return min(most, FEW_ROWS + 2 * isqrt(cost * query.high_mark * rows))
 
 
 def _ranges(need: Need | Range) -> Iterator[Range]:

@@ -1,4 +1,4 @@
-"""Aggregates of columns of every width, in groups that have only NULLs or no rows, wherever an aggregate can stand."""
+"""Aggregates of columns of every width, in groups of only NULLs or no rows, wherever an aggregate can stand."""
 
 from django.db import models
 

@@ -1,0 +1,74 @@
+"""On skewed tables, a query with the shortcuts does at most three times the work of its plain SQL."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from django.db import transaction
+
+from django_raftsqlite.postgresql import choosing
+from tests.support.seeds import choose_seed
+
+from .cases import EQUAL, FAILURE, Case
+from .costs import SEEDS_PER_SHOP, CostRunner, Meter
+from .databases import as_default, running_databases
+from .grammar import BASE, Template, Tree
+from .skewed import STATISTICS, Purchase
+
+WITHOUT_STATISTICS = STATISTICS.index("missing") * SEEDS_PER_SHOP
+
+
+@pytest.fixture(scope="module")
+def runner() -> Iterator[CostRunner]:
+    with (meter := Meter()).counting_calls(), running_databases() as databases:
+        yield CostRunner(databases, meter)
+
+
+def case_of(code: str) -> Case:
+    return Case(WITHOUT_STATISTICS, Tree(Template(BASE, "shop.query", code, 1, leaf=True)))
+
+
+def test_the_shortcuts_of_random_queries_cost_little(runner: CostRunner) -> None:
+    first = choose_seed() * SEEDS_PER_SHOP
+    for seed in range(first, first + 60):
+        if (outcome := runner.run_seed(seed)).kind == FAILURE:
+            pytest.fail(f"make queries COSTS=1 SEED={seed}\n{runner.describe(outcome)}")
+
+
+FIRST = "order_by('buyer_id', '-at', 'id').distinct('buyer_id').values_list('id')"
+MISPLANNED = [
+    "Buyer.objects.filter(city=3, purchases__paid=True).count()",
+    "Purchase.objects.filter(sent=True).order_by('id').values_list('id')[:1]",
+    f"Purchase.objects.filter(id__in=Purchase.objects.filter(total__lt=50)).{FIRST}[300:320]",
+]
+
+
+@pytest.mark.parametrize("code", [*MISPLANNED, "Buyer.objects.exclude(purchases__paid=True).update(city=1)"])
+def test_a_shortcut_that_would_spoil_the_plan_is_left_out(runner: CostRunner, code: str) -> None:
+    assert (outcome := runner.run(case_of(code))).kind == EQUAL, runner.describe(outcome)
+
+
+@pytest.mark.parametrize("code", MISPLANNED)
+def test_the_comparison_notices_a_spoiled_plan(
+    runner: CostRunner, code: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(choosing._Judge, "accepts", lambda *_: True)
+    assert runner.run(case_of(code)).kind == FAILURE
+
+
+@pytest.mark.parametrize("code", [MISPLANNED[0], MISPLANNED[2]])
+def test_rows_that_are_not_committed_yet_spoil_no_plan(runner: CostRunner, code: str) -> None:
+    runner.load(WITHOUT_STATISTICS // SEEDS_PER_SHOP)
+    with as_default(runner.databases.here):
+        rows = list(Purchase.objects.all())
+        Purchase.objects.all()._raw_delete("default")
+        with transaction.atomic():
+            Purchase.objects.bulk_create(rows)
+            outcome = runner.run(case_of(code))
+    assert outcome.kind == EQUAL, runner.works
+
+
+def test_the_comparison_counts_calls_of_python(runner: CostRunner) -> None:
+    runner.run(case_of("Purchase.objects.filter(at__hour=3).count()"))
+    assert [each.calls for each in runner.works] == [0, 4000]
