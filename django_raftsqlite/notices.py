@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import apsw
 from asgiref.sync import sync_to_async
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .common.clock import monotonic
 from .common.shortages import outlives_shortages, start_thread
@@ -85,8 +85,16 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
             _TABLE.create(cursor)
         # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:
-            cursor.execute("DELETE FROM raftsqlite_notices WHERE id <= %s", [newest - MOST_KEPT])
+            if connections[using].in_atomic_block:  # a long job must not lock rows that other senders delete too
+                transaction.on_commit(lambda: _delete_old(using, newest), using, robust=True)
+            else:
+                _delete_old(using, newest)
         cursor.execute("INSERT INTO raftsqlite_notices (channel, payload) VALUES (%s, %s)", [channel, text])
+
+
+def _delete_old(using: str, newest: int) -> None:
+    with connections[using].cursor() as cursor:
+        cursor.execute("DELETE FROM raftsqlite_notices WHERE id <= %s", [newest - MOST_KEPT])
 
 
 async def anotify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) -> None:

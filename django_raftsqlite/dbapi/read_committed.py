@@ -29,7 +29,7 @@ from .script import Script, Step
 from .settling import parts
 from .settling.frozen_locks import FrozenLocks, PartSegments
 from .settling.pace import Pace
-from .settling.parts import Part
+from .settling.parts import SettledPart
 from .transaction import State, savepoint_statement
 
 WORK_UNIT = 100
@@ -286,7 +286,9 @@ class ReadCommittedTransaction(LockingTransaction):
         return result
 
     def rollback_to(self, name: str) -> None:
-        is_published = any(isinstance(step, Part) for step in self._net[self._savepoints[self._place(name)].mark :])
+        is_published = any(
+            isinstance(step, SettledPart) for step in self._net[self._savepoints[self._place(name)].mark :]
+        )
         CooperativeTransaction.rollback_to(self, name)
         if is_published:
             self._release_unneeded()
@@ -348,7 +350,7 @@ class ReadCommittedTransaction(LockingTransaction):
         loose = row_locks.merged(locks) if index is None else index.missing(locks)
         segments = _by_table(parts.frozen(steps))
         lock_check = self._publication_check(segments) if loose or segments else None
-        checks = [step for step in steps if isinstance(step, Part) and step.statement.parameters]
+        checks = [step for step in steps if isinstance(step, SettledPart) and step.statement.parameters]
         settled = self._settled_script([*filter(None, [lock_check]), *checks], levels)
         pins.complete = settled.repeatable
         held = row_locks.merged([*locks, *granted]) if index is None else index.missing([*locks, *granted])
@@ -376,7 +378,7 @@ class ReadCommittedTransaction(LockingTransaction):
             if place:
                 settled.read(savepoint_statement(self._savepoints[place - 1].name)).end(Result(), None)
             for step in level:
-                for each in step.writes if isinstance(step, Part) else [step]:
+                for each in step.writes if isinstance(step, SettledPart) else [step]:
                     settled.add(each)
         return settled
 
@@ -397,7 +399,7 @@ class ReadCommittedTransaction(LockingTransaction):
                 self._savepoints[place - 1] = self._savepoints[place - 1]._replace(mark=len(self._net))
             self._net += level
         for step in self._net:
-            if isinstance(step, Part):
+            if isinstance(step, SettledPart):
                 step.forget_sources()
         self._is_large = bool(parts.frozen(self._net))
 

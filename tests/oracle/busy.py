@@ -26,7 +26,7 @@ FAULTS = {
     "a return skips its check": (
         Step,
         "same",
-        lambda step, outcome: isinstance(step, parts.Part) or _same(step, outcome),
+        lambda step, outcome: isinstance(step, parts.SettledPart) or _same(step, outcome),
     ),
     "a COMMIT forgets its parents": (locking.Locking, "refers_from", lambda *_: None),
     "merged statements go by rowid": (

@@ -112,7 +112,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
         # In this order an upgraded node dials an old one, and is dialled by one, whichever node leads.
-        old = [middle, low, high]
+        old, worker = [middle, low, high], None
         while old:
             leader = old[0].status()["leader"]
             machine = min(old, key=lambda each: each.address == leader)
@@ -130,9 +130,12 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
                 "the upgraded node has a session with both others",
                 DEADLINE,
             )
+            if worker is None:
+                (worker := machine).start_job()  # it runs across the other upgrades, and the change of protocol
             see_writes(acknowledged, machines)
         eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
         see_writes(acknowledged, machines)
+        saved = worker.finish_job()
         if from_postgresql:
             plans = low.ask("GET", "/plans")
             assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
@@ -148,6 +151,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
     orders = low.ask("GET", "/orders")
     names = [name for _, name, _ in orders]
     assert len(names) == len(set(names))
+    assert sum(name.startswith("job ") for name in names) == saved
     assert set(names) >= set(itertools.chain(*acknowledged.values()))
     assert all(label == name[::-1].upper() for _, name, label in orders)
     differences = [line for machine in machines for line in machine.log().splitlines() if " differs: " in line]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import sysconfig
@@ -104,6 +105,28 @@ def status(request):
     return JsonResponse(node_status())
 
 urlpatterns = [path("order/<int:machine>/<int:number>", order), path("orders", orders), path("status", status)]
+""",
+    "shop/job.py": """
+import itertools, time
+from pathlib import Path
+from django.db import transaction
+from .models import Order
+
+numbers = itertools.count()
+
+def save():
+    name = f"job {next(numbers)}"
+    Order.objects.create(name=name, label=name[::-1].upper())
+
+with transaction.atomic():
+    save()
+    print("the job has begun", flush=True)
+    while not Path("hurry").exists():
+        save()
+        time.sleep(0.5)
+    for _ in range(1500):
+        save()
+print(f"the job has committed {next(numbers)} orders", flush=True)
 """,
     "catalog/__init__.py": "",
     "catalog/models.py": """
@@ -220,6 +243,17 @@ class Machine:
     def start(self) -> None:
         self.start_node()
         self._start("runserver", "--noreload", f"127.0.0.1:{self._port}")
+
+    def start_job(self) -> None:
+        """Begin a transaction that saves orders slowly, until :meth:`finish_job`."""
+        self._start("shell", "--command", "import shop.job")
+        eventually(lambda: "the job has begun" in self.log(), "the job begins", DEADLINE)
+
+    def finish_job(self) -> int:
+        """Let the job save many more orders as fast as it can. Return the number that it has committed."""
+        (self._folder / "hurry").touch()
+        assert self._processes.pop().wait(scaled(DEADLINE)) == 0
+        return int(re.findall(r"the job has committed (\d+) orders", self.log())[0])
 
     def stop(self) -> None:
         while self._processes:

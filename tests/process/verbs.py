@@ -32,6 +32,8 @@ from .workloads import OPENING_BALANCE, Load, account_rows
 _load: Load | None = None
 _counting: Counting | None = None
 _blocks = threading.local()
+_saved: list[int] = []
+_enough_saved = threading.Event()
 
 
 def open_node() -> None:
@@ -77,6 +79,24 @@ def raft(words: list[str]) -> None:
 def create(text: str) -> int:
     """Insert one event in autocommit mode, and return the primary key."""
     return int(Event.objects.create(text=text).pk)
+
+
+def save_until_told() -> int:
+    """Save events in one transaction until :func:`stop_saving`, and return their number."""
+    with transaction.atomic():
+        while not _enough_saved.is_set():
+            _saved.append(create(f"job {len(_saved)}"))
+    return len(_saved)
+
+
+def saves() -> int:
+    """Return the number of events that :func:`save_until_told` has saved so far."""
+    return len(_saved)
+
+
+def stop_saving() -> None:
+    """Let :func:`save_until_told` commit."""
+    _enough_saved.set()
 
 
 def count(text: str, level: Level | None = None) -> int:
@@ -264,6 +284,9 @@ VERBS: dict[str, Callable[..., Any]] = {
         listen_to_notices,
         hear_notices,
         create,
+        save_until_told,
+        saves,
+        stop_saving,
         count,
         newest,
         token,

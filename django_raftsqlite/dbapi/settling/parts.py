@@ -24,7 +24,7 @@ _FORGOTTEN = Footprint(quick=True)
 
 
 @dataclass(slots=True, eq=False)
-class Batch(Step):
+class MergedWrites(Step):
     """Neighbouring writes that a return repeats with one command."""
 
     def to_commit(self) -> Iterable[Statement]:
@@ -35,7 +35,7 @@ class Batch(Step):
 
 
 @dataclass(slots=True, eq=False)
-class Part(Step):
+class SettledPart(Step):
     """Some settled steps. The part's own statement hashes the rows that they found, if it has a parameter.
 
     A return runs all parts' statements, and then their ``writes``. ``sources`` are the steps as they first ran. A
@@ -59,13 +59,13 @@ class Part(Step):
 
 def frozen(steps: Iterable[Step]) -> list[PartSegments]:
     """Return the segments of each frozen part among some steps."""
-    return [step.segments for step in steps if isinstance(step, Part) and step.segments is not None]
+    return [step.segments for step in steps if isinstance(step, SettledPart) and step.segments is not None]
 
 
 def unfrozen(steps: Iterable[Step]) -> Iterator[Step]:
     """Yield the steps that the next pause settles, as they first ran."""
     for step in steps:
-        yield from step.sources if isinstance(step, Part) else (step,)
+        yield from step.sources if isinstance(step, SettledPart) else (step,)
 
 
 def settle(levels: Sequence[Sequence[Step]], locks: FrozenLocks | None) -> list[list[Step]]:
@@ -83,16 +83,16 @@ def _settle_level(steps: Sequence[Step], freezing: FrozenLocks | None) -> Iterat
 
 def _stays(step: Step) -> bool:
     """Return whether a step joins no new part: a frozen part, or a pragma that outlives a ROLLBACK TO."""
-    return not step.undone or (isinstance(step, Part) and step.segments is not None)
+    return not step.undone or (isinstance(step, SettledPart) and step.segments is not None)
 
 
-def _part(steps: list[Step], freezing: FrozenLocks | None) -> Part:
+def _part(steps: list[Step], freezing: FrozenLocks | None) -> SettledPart:
     footprints = [step.footprint for step in steps]
     locks = [lock for each in footprints for lock in each.locks]
     existing = _joined(names for each in footprints for names in each.existing)
     doubt = next((each.doubt for each in footprints if each.doubt), "")
     writes = [*_writes(steps)]
-    return Part(
+    return SettledPart(
         Statement(HASH_ROWS, (pack(existing),) if existing else None, 0, 0),
         sent=bool(writes),
         footprint=Footprint(() if freezing else locks, doubt=doubt),
@@ -111,7 +111,7 @@ def _writes(steps: list[Step]) -> Iterator[Step]:
         elif writes := [(step.statement, step.footprint.pinned) for step in neighbours if step.footprint.pinned]:
             statements = pack([*map(statement_to_builtins, merged(writes))])
             referring = pack(_joined(names for step in neighbours for names in step.footprint.referring))
-            yield Batch(Statement(WRITE_ROWS, (statements, referring), 0, 0, WRITTEN))
+            yield MergedWrites(Statement(WRITE_ROWS, (statements, referring), 0, 0, WRITTEN))
 
 
 def _pinned_if_possible(step: Step) -> Step:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from ..determinism.connections import Connection
-from ..entry import Result, RowLock, RowNames, Statement, make_statement, result_digest, unpack
+from ..entry import Result, Row, RowLock, RowNames, Statement, make_statement, result_digest, unpack
 from ..replay.execution import RowHash, run
 from ..replay.table_digest import stored_values
 from ..sql.table_keys import TableKeys
@@ -22,7 +22,7 @@ from ..text import quoted, target_table, traits
 from .touched_rows import KeysOf, parent_locks
 
 HASH_ROWS: Final = "-- check the locked rows"
-"""The command that returns a hash of all columns of some rows. Its parameter is a list of RowNames."""
+"""The command that returns a hash of all columns of some rows, by table. Its parameter is a list of RowNames."""
 WRITE_ROWS: Final = "-- repeat the settled writes"
 """The command that runs pinned statements. Its parameters are those, and the RowNames that got references."""
 RECORD_ALL_ROWS: Final = "-- record all rows"
@@ -34,11 +34,15 @@ WRITTEN: Final = result_digest(0, Result())
 
 def hash_rows(connection: Connection, keys_of: KeysOf, encoded: bytes) -> Result:
     """Run :data:`HASH_ROWS`."""
-    digest = RowHash()
-    for table, names in _tables(keys_of, encoded):
-        columns = f"{', '.join(table.identity.expressions)}, {stored_values(connection, table.name)}"
-        digest.add(connection.executemany(_select(table, columns), names.keys))
-    return Result(rows=[digest.row()])
+    return Result(rows=[_hashed(connection, table, names) for table, names in _tables(keys_of, encoded)])
+
+
+def _hashed(connection: Connection, table: TableKeys, names: RowNames) -> Row:
+    try:
+        return RowHash(connection.executemany(_select(table, ", ".join(table.columns)), names.keys)).row()
+    except UnicodeDecodeError:
+        as_bytes = f"{', '.join(table.identity.expressions)}, {stored_values(connection, table.name)}"
+        return RowHash(connection.executemany(_select(table, as_bytes), names.keys)).row()
 
 
 def write_rows(connection: Connection, keys_of: KeysOf, encoded: bytes, prepare: Callable[[str], object]) -> Result:

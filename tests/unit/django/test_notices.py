@@ -165,6 +165,18 @@ def test_a_notice_is_not_sent_if_notify_fails_to_delete_old_ones(monkeypatch: py
     assert payloads(orders) == []
 
 
+def test_a_transaction_deletes_old_notices_only_after_its_commit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would lock them, and other senders would wait for it."""
+    notify("orders", 1)
+    monkeypatch.setattr(notices, "MOST_KEPT", 0)
+    monkeypatch.setattr(notices.random, "random", lambda: 0.0)
+    stored = "SELECT payload FROM raftsqlite_notices WHERE channel = 'orders' ORDER BY id"
+    with transaction.atomic():
+        notify("orders", 2)
+        assert connection.cursor().execute(stored).fetchall()[-2:] == [("1",), ("2",)]
+    assert connection.cursor().execute(stored).fetchall() == [("2",)]
+
+
 def test_more_than_a_page_comes_in_order() -> None:
     orders = listen("orders")
     with transaction.atomic():
