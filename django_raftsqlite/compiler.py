@@ -17,6 +17,7 @@ __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInser
 
 _LONGEST_CHAIN: Final = 64
 """The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
+_MAY_BE_LONG: Final = (WhereNode, Aggregate, TupleIn)
 
 
 class WithinLimits(compiler.SQLCompiler):
@@ -25,6 +26,8 @@ class WithinLimits(compiler.SQLCompiler):
     def compile(self, node: Any) -> Any:
         if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
             return node.as_sql(self, self.connection)
+        if not isinstance(node, _MAY_BE_LONG):
+            return super().compile(node)
         if isinstance(node, TupleIn) and node.rhs_is_direct_value() and len(node.rhs) > _LONGEST_CHAIN:
             return self._among_rows(list(node.lhs), node.rhs)
         # Only the conditions of indexes and constraints have no aliases, and their stored SQL must not change.

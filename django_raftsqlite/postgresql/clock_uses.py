@@ -59,9 +59,9 @@ class ClockRefusal(DatabaseSchemaEditor):
         _refuse(model, [constraint])
         super().add_constraint(model, constraint)
 
-    def add_index(self, model: Any, index: Any) -> None:
+    def add_index(self, model: Any, index: Any, *args: Any, **kwargs: Any) -> None:
         _refuse(model, [index])
-        super().add_index(model, index)
+        super().add_index(model, index, *args, **kwargs)
 
     def add_field(self, model: Any, field: Any) -> None:
         _refuse(model, [field])

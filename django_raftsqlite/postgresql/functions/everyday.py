@@ -166,10 +166,10 @@ def _jsonb_set(text: str, path: str, new: str, creates: int = 1) -> str:
             if not exists:
                 break
             parent = parent[key]
-        elif exists or (creates and isinstance(parent, dict)):
-            parent[key] = value
-        elif creates:
+        elif creates and not exists and isinstance(parent, list):
             parent.insert(key, value)
+        elif creates or exists:
+            parent[key] = value
     return jsonb.dump(root)
 
 
