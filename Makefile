@@ -148,8 +148,11 @@ simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0
 	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(LEASES),--leases) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
-oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, compared with PostgreSQL: SEEDS=2000 START=0 COMPATIBILITY=1, or SEED=17.
-	$(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0)) $(if $(COMPATIBILITY),--compatibility)
+ORACLE = $(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0)) $(if $(COMPATIBILITY),--compatibility)
+
+oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, then of busy ones, compared with PostgreSQL: SEEDS=2000 START=0 COMPATIBILITY=1, or SEED=17.
+	$(ORACLE)
+	$(ORACLE) --busy
 
 queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql", compared with PostgreSQL: SEEDS=50000 START=0 ONLY=text, or SEED=17. COSTS=1 compares their work with and without the shortcuts.
 	$(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY)) $(if $(COSTS),--costs)
