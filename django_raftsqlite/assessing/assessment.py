@@ -55,7 +55,7 @@ class Assessment:
         database = connections.settings[DEFAULT_DB_ALIAS]
         options, is_file = database["OPTIONS"], "sqlite" in database["ENGINE"]
         self.postgresql: bool = not is_file or options.get("compatibility") == "postgresql"
-        self.files = sources.python_files([*sources.project_folders(), *more])
+        self.files = [*map(Path, sources.python_files([*sources.project_folders(), *more]))]
         self.comparisons: list[Finding] = []
         self.sql: list[Finding] = []
         self.migrations: list[Finding] = []
@@ -84,7 +84,7 @@ class Assessment:
 
     def _read_files(self, connection: Any) -> None:
         configuration = configure(connection.alias, connection.settings_dict)
-        self._guards = Guards(sources.mentioning(self.files, b"ENGINE", b"vendor"), postgresql=self.postgresql)
+        self._guards = Guards(sources.mentioning(self.files, comparisons.may_compare), postgresql=self.postgresql)
         with closing(Dialect(configuration.node.registrars, postgresql=self.postgresql)) as dialect:
             for path in self.files:
                 try:

@@ -14,10 +14,21 @@ from .sources import Source, last_name
 
 ANSWERS: Final = {"ENGINE": ENGINE, "vendor": "sqlite"}
 """What a project can ask for, and the answers here."""
-
 _DATABASES: Final = re.compile(r"(?i)postg|psycopg|sqlite|mysql|oracle")
 POSTGRESQL: Final = re.compile(r"(?i)postg|psycopg")
 _TESTS: Final = frozenset({"startswith", "endswith", "find", "count", "search", "match", "fullmatch"})
+
+
+def may_compare_engine(content: bytes) -> bool:
+    """Return False for most files that do not compare ENGINE. Every management command waits for this."""
+    if b"ENGINE" not in content and b"engine" not in content:
+        return False
+    return bool(re.search(rb"""ENGINE["'](?!:)|["'][\w.]*(?:postg|psycopg|sqlite)\w*["']""", content))
+
+
+def may_compare(content: bytes) -> bool:
+    """Return False for most files that compare neither ENGINE nor the vendor."""
+    return b"vendor" in content or may_compare_engine(content)
 
 
 def advice(*, postgresql: bool) -> str:
@@ -59,7 +70,7 @@ class Comparison(NamedTuple):
 
 def changed_comparisons(source: Source, *, postgresql: bool) -> Iterator[Comparison]:
     """Yield the comparisons whose result may change, unless their lines show that they know this backend."""
-    if b"ENGINE" in source.content or b"vendor" in source.content:
+    if may_compare(source.content):
         for node in source.nodes:
             found = _comparison(node, source)
             if found and found.changes(postgresql=postgresql) and not _is_reviewed(found.node, source):
@@ -74,6 +85,7 @@ def _is_reviewed(node: ast.expr, source: Source) -> bool:
 
 
 def _comparison(node: ast.AST, source: Source) -> Comparison | None:
+    place: ast.expr
     operands: list[ast.AST]
     match node:
         case ast.Compare(left, [ast.Eq() | ast.NotEq() | ast.In() | ast.NotIn()], [right]):
@@ -112,6 +124,8 @@ def _subject(node: ast.AST, source: Source, seen: frozenset[ast.AST] = frozenset
             inner = [value]
         case ast.BoolOp(values=values):
             inner = [*values]
+        case ast.Name(name) | ast.Call(ast.Name(name)) if "engine" in name.lower() and not source.values(node):
+            return "ENGINE"  # imported from another file
         case _:
             inner = source.values(node)
     return next(filter(None, (_subject(each, source, seen.union(inner)) for each in inner if each not in seen)), None)

@@ -144,6 +144,7 @@ _BEFORE_CALL: Final = re.compile(
     r"(?i)[^\w.:)'\"]|SELECT|DISTINCT|FROM|JOIN|LATERAL|WHERE|HAVING|BY|AND|OR|NOT|CASE|WHEN|THEN|ELSE|LIKE|BETWEEN"
     r"|RETURNING|DEFAULT"
 )
+_KEYWORDS: Final = frozenset(("lateral", *map(str.lower, apsw.keywords))) - {"left", "right"}
 _SYNTAX: Final = re.compile(r"syntax error|unrecognized token|incomplete input")
 _IN_SQL: Final = {
     "now": "pass timezone.now() as a parameter",
@@ -226,7 +227,7 @@ class Dialect:
 
     def _refusal(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str | None, bool]:
         """Return SQLite's error, and whether it would occur whatever the unknown parts and the real tables are."""
-        if shape is Shape.FRAGMENT:
+        if shape is Shape.FRAGMENT or not sql:
             return None, False
         if shape is Shape.EXPRESSION:
             sql = f"SELECT ({sql})" if self._error(f"SELECT 1 ORDER BY {sql}") else "SELECT 1"
@@ -308,7 +309,7 @@ def _calls(sql: str) -> Iterator[tuple[str, int | None]]:
     """
     words = ["(", "(", *(token.text.lower() for token in sql_text.tokens(sql))]
     tables = re.findall(r"\b(\w+) ?\([\w ,\"]*\) as (?:not )?(?:materialized )?\(", sql.lower())
-    others = {*tables, *map(str.lower, apsw.keywords), "lateral"} - {"left", "right"}
+    others = _KEYWORDS.union(tables)
     opened: list[list[int]] = []  # the positions of each open parenthesis and of its commas
     for position, word in enumerate([*words, ")"]):
         if word == "(":

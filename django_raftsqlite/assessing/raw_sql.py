@@ -206,7 +206,7 @@ def _template(given: dict[str, ast.expr], count: int | None, source: Source, see
         for name in ("template", "function", "arg_joiner")
         if name in given
     }
-    texts = {name: each.text for name, each in parts.items() if each}
+    texts: dict[str, str] = {name: each.text for name, each in parts.items() if each}
     seen.update(each.node for each in parts.values() if each)
     if texts:
         arguments = [HOLE] * (1 + ("arg_joiner" in texts)) if count is None else ["?"] * min(count, 100)

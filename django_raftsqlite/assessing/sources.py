@@ -6,8 +6,8 @@ import ast
 import os
 import sys
 import warnings
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -41,45 +41,47 @@ def project_folders() -> list[Path]:
     return [folder for each in folders if _INSTALLED.isdisjoint((folder := each.resolve()).parts)]
 
 
-def python_files(places: Iterable[Path]) -> list[Path]:
-    """Return the Python files among these files and folders, without environments and uploads."""
-    skipped = {Path(each).resolve() for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if each}
-    skipped.add(Path(__file__).resolve().parents[1])
-    found: set[Path] = set()
+def python_files(places: Iterable[Path]) -> list[str]:
+    """Return the Python files among these files and folders, without environments and uploads.
+
+    The paths are strings, since every management command waits for this, and pathlib would triple the time.
+    """
+    own = Path(__file__).parents[1]
+    skipped = {os.path.realpath(each) for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT, own) if each}
     roots = {place.resolve() for place in places}
-    pending = [(root, True) for root in roots]
+    found = {str(root) for root in roots if root.is_file()}
+    # Each folder comes with its distance from a folder with code, which is 0 for a root.
+    pending = deque((str(root), 0) for root in roots)
     while pending:
-        folder, is_near_code = pending.pop()
-        if folder.is_file():
-            found.add(folder)
-        elif folder not in skipped:
+        folder, distance = pending.popleft()
+        if distance == 0 or folder not in skipped:
             skipped.add(folder)
-            files, folders = _content(folder, is_root=folder in roots)
+            files, folders = _content(folder, is_root=distance == 0)
             found.update(files)
             # The search ends at the second level without code, since a folder of data may have millions of files.
-            if files or is_near_code:
-                pending[:0] = [(each, bool(files)) for each in folders]
+            if files or distance < 2:
+                pending += ((each, 1 if files else 2) for each in folders)
     return sorted(found)
 
 
-def _content(folder: Path, *, is_root: bool) -> tuple[list[Path], list[Path]]:
+def _content(folder: str, *, is_root: bool) -> tuple[list[str], list[str]]:
     """Return a folder's Python files and its subfolders, or nothing if it is an environment or cannot be listed."""
     with suppress(OSError), os.scandir(folder) as listing:
-        entries = {each.name: each for each in listing if not each.name.startswith(".")}
+        entries = {
+            each.name: each for each in listing if not each.name.startswith(".") and each.name not in _INSTALLED
+        }
         if is_root or _ENVIRONMENT.isdisjoint(entries):
-            files = [name for name, each in entries.items() if name.endswith(".py") and each.is_file()]
-            folders = {name for name, each in entries.items() if each.is_dir(follow_symlinks=False)} - _INSTALLED
-            return [folder / name for name in files], [folder / name for name in folders]
+            files = [each.path for name, each in entries.items() if name.endswith(".py") and each.is_file()]
+            return files, [each.path for each in entries.values() if each.is_dir(follow_symlinks=False)]
     return [], []
 
 
-def mentioning(paths: Iterable[Path], *words: bytes) -> Iterator[Source]:
-    """Yield the files that contain one of the words and can be parsed. Other files are spared the parser."""
+def mentioning(paths: Iterable[str | Path], is_wanted: Callable[[bytes], object]) -> Iterator[Source]:
+    """Yield the files whose content passes a quick test, and can be parsed. Other files are spared the parser."""
     for path in paths:
-        with suppress(*UNREADABLE):
-            content = path.read_bytes()
-            if any(word in content for word in words):
-                yield Source(path)
+        with suppress(*UNREADABLE), open(path, "rb", buffering=0) as file:  # noqa: PTH123
+            if is_wanted(file.read()):
+                yield Source(Path(path))
 
 
 def shown(path: Path) -> str:
@@ -145,7 +147,7 @@ class Source:
 
     @cached_property
     def _uses(self) -> dict[str, list[ast.AST]]:
-        found = defaultdict(list)
+        found: dict[str, list[ast.AST]] = defaultdict(list)
         for node in self.nodes:
             if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
                 found[node.id].append(node)
@@ -170,6 +172,7 @@ class Source:
                     | ast.AugAssign(target, value=value)
                     | ast.NamedExpr(target, value)
                     | ast.For(target, value)
+                    | ast.comprehension(target, value)
                 ):
                     bind(target, value)
                 case ast.arg(name) if scopes := self._scopes(node):

@@ -61,7 +61,8 @@ def of_comparisons(configurations: Mapping[str, Configuration]) -> Iterator[chec
         return
     postgresql = configurations[DEFAULT_DB_ALIAS].compatibility == "postgresql"
     places = []
-    for source in sources.mentioning(sources.python_files(sources.project_folders()), b"'ENGINE'", b'"ENGINE"'):
+    files = sources.python_files(sources.project_folders())
+    for source in sources.mentioning(files, comparisons.may_compare_engine):
         if not sources.is_migration(source.path) and not sources.is_test(source.path):
             with suppress(RecursionError):
                 found = comparisons.changed_comparisons(source, postgresql=postgresql)

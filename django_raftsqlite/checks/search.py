@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -50,7 +51,8 @@ def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMe
 
 def _searches() -> Iterator[str]:
     """Yield the places where the project's source calls a search expression or names the lookup ``search``."""
-    for source in sources.mentioning(sources.python_files(sources.project_folders()), *map(str.encode, _SEARCHES)):
+    files = sources.python_files(sources.project_folders())
+    for source in sources.mentioning(files, re.compile("|".join(_SEARCHES).encode()).search):
         for node in source.nodes:
             if isinstance(node, ast.Call | ast.keyword | ast.Constant):
                 name = sources.last_name(node) or getattr(node, "arg", None) or getattr(node, "value", None)
