@@ -22,7 +22,7 @@ from . import skewed
 from .cases import EQUAL, FAILURE, Case, Outcome, Runner
 from .databases import Answer, Databases, as_default
 
-SEEDS_PER_SHOP = 100
+SEEDS_PER_SHOP = 200
 FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 15_000, 500
 STEPS_PER_CALL = 50
 """The fewest of SQLite's steps that take as long as a call of Python. Quick expressions trade calls for steps."""

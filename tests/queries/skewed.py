@@ -71,7 +71,7 @@ def rows(seed: str) -> list[list[Any]]:
         return sorted(found, reverse=random.random() < 0.5) if random.random() < 0.3 else found
 
     def keys(count: int, most: int) -> list[int]:
-        power = random.choice((1, 1, 3, 12))  # a few parents may have most of the children
+        power = random.choice((1, 1, 2, 5))  # a few parents may have most of the children
         return [1 + int(most * random.random() ** power) for _ in range(count)]
 
     def made(model: Any, **columns: list[Any]) -> list[Any]:
@@ -117,6 +117,8 @@ skewed.add("purchase.lookup", "note__icontains='<shop.word>'", "note__search=wor
 skewed.add("purchase.lookup", *each("at__date{}=date(2025, 6, 3)", "|__gte|__lt", "|"), "at__month=3", weight=0.5)
 skewed.add("purchase.lookup", "state=2", "total__lt=50", "buyer_id=30", "buyer_id__in=range(1, 400, 2)", weight=0.7)
 skewed.add("purchase.lookup", "id__in=Purchase.objects.filter(<purchase.own>)", "id=77", weight=0.7)
+skewed.add("purchase.search", *each("tags__{}=[<shop.tag>]", "contains overlap"), "note__icontains='<shop.word>'")
+skewed.add("buyer.step", *each(".filter(purchases__<purchase.{}>).filter(purchases__<purchase.{}>)", "search lookup"))
 skewed.add("purchase.own", "total__lt=50", "paid=<bool.value>", "tags__overlap=[<shop.tag>]")
 skewed.add("parcel.lookup", "lost=<bool.value>", "lost=<bool.value>", "weight=4")
 skewed.add("buyer.purchases", "Purchase.objects.filter(<purchase.lookup>).filter(buyer=OuterRef('pk'))")
