@@ -87,15 +87,15 @@ def declared_field(node: Any) -> Any:
         field = node.output_field
     except (AttributeError, FieldError):
         field = None
-    name = node.extra.get("function", node.function) if isinstance(node, models.Func) else None
-    if name and (result := _RESULTS.get(name.lower())):
+    name = vars(node).get("extra", {}).get("function", node.function) if isinstance(node, models.Func) else None
+    if name and (result := _RESULTS.get(str(name).lower())):
         # Django infers that `cardinality("tags")` is an array.
         is_inferred = field is None or any(field is declared_field(each) for each in node.source_expressions)
         return result if is_inferred and formulas.plain_call(node) else field
     return field
 
 
-_RESULTS: Final[dict[str, Any]] = {
+_RESULTS: Final[dict[str, Any]] = {  # of PostgreSQL's everyday functions
     **dict.fromkeys(("char_length", "levenshtein", "strpos", "jsonb_array_length"), models.IntegerField()),
     **dict.fromkeys(("array_length", "array_position", "cardinality"), models.IntegerField()),
     **dict.fromkeys(("array_to_string", "jsonb_typeof"), models.TextField()),
