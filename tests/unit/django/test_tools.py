@@ -14,7 +14,7 @@ from django.db.utils import ConnectionHandler
 
 from django_raftsqlite import base
 from django_raftsqlite.node.registry import close_node
-from tests.support.projects import Project
+from tests.support.projects import Project, block
 
 
 def register(connection):
@@ -135,6 +135,7 @@ def test_the_lines_that_a_check_asks_for_make_opentelemetry_trace_each_query(tmp
     checked = "import django; django.setup(); from django.core import checks; print(*checks.run_checks())"
     warning, recipe = project.run("-c", checked).split("#traces):\n")
     assert "W070) OpenTelemetry's instrumentor for sqlite3" in warning
+    assert dedent(recipe).strip() == block("metrics.md", "trace_integration").strip()
     project.use("traced", dedent(recipe))
     printed = project.run("-c", f"import django; django.setup()\n{TRACED}").splitlines()[-1]
     spans = json.loads(printed)
