@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from django.db import OperationalError, transaction
+from django.db import OperationalError
 
 from ..sqlite.text import Token, folded, quoted, without_comments
 from .advice import is_refusal
@@ -19,6 +19,7 @@ from .stored import (
     needing,
     parent_of,
     read_table,
+    savepoint,
     views_of,
     without_parts,
     written_columns,
@@ -45,7 +46,7 @@ def dropping_columns(editor: Any, execute: Callable[..., Any], sql: str, params:
         found = re.fullmatch(_ALTER, without_comments(sql).strip("; ")) if is_refusal(error) else None
         if found is None or not (table := read_table(editor, _unquoted(found[1]))).clauses:
             raise
-    with editor.one_transaction(), transaction.atomic(editor.connection.alias):
+    with savepoint(editor):
         for if_exists, name, cascade in re.findall(_DROP, found[2], re.IGNORECASE):
             column = folded(_unquoted(name))
             if cascade:

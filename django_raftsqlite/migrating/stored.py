@@ -177,6 +177,13 @@ def views_of(editor: Any, table: str) -> list[Part]:
 
 
 @contextmanager
+def savepoint(editor: Any) -> Iterator[None]:
+    """Undo the block if it fails, since the migration may skip the failed statement and go on."""
+    with editor.one_transaction(), transaction.atomic(editor.connection.alias):
+        yield
+
+
+@contextmanager
 def without_parts(editor: Any, parts: Sequence[Part]) -> Iterator[None]:
     """Remove parts until the block ends. The block is one transaction, so nobody else misses them."""
     with editor.one_transaction():

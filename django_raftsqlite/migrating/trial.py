@@ -33,6 +33,10 @@ MAX_FAILURES = 5
 """The number of failed migrations at which a trial ends. The later ones mostly follow from the first."""
 
 _KEPT_OPTIONS = ("functions", "collation", "round_decimals", OPTION)
+_COLUMNS = (
+    """SELECT lower(name), "notnull" AND dflt_value IS NULL AND NOT hidden AND NOT pk FROM pragma_table_xinfo(?)"""
+)
+"""A table's columns, each with whether an INSERT must name it."""
 _CONSEQUENCES = {
     "rows": "`raft copy` brings the rows. A database for tests lacks those that the statement would have added.",
     "constraint": "A skipped constraint is not enforced, or not removed. Declare it in the model's Meta.constraints.",
@@ -80,8 +84,8 @@ def _harmless_settings(folder: Path) -> dict[str, Any]:
     }
     if "MAILERS" not in found:
         found["EMAIL_BACKEND"] = backends["MAILERS"]
-    if "staticfiles" in settings.STORAGES:  # templates and checks read these files
-        found["STORAGES"]["staticfiles"] = settings.STORAGES["staticfiles"]
+    # A migration may render a template, and `collectstatic` may not have run here.
+    found["STORAGES"]["staticfiles"] = {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}
     return found | {"MEDIA_ROOT": str(folder / "media")}
 
 
@@ -192,8 +196,8 @@ def _try(connection: Any) -> Outcome:
         stack.callback(announcer.reset, announcer.set(lambda *_: None))
         while not _migrate(connection, outcome.failures):
             pass
-    if outcome.needed and not outcome.failures:
-        outcome.failures += _missing(connection)
+    if not outcome.failures:
+        outcome.failures += _mismatches(connection, has_skipped=bool(outcome.needed))
     return outcome
 
 
@@ -215,13 +219,19 @@ def _migrate(connection: Any, failures: list[str]) -> bool:
     return True
 
 
-def _missing(connection: Any) -> Iterator[str]:
-    """Name the tables and columns that the models need, and that the migrations have not created."""
+def _mismatches(connection: Any, *, has_skipped: bool) -> Iterator[str]:
+    """Name what the models need and a skipped statement has not created, and the columns that fail their inserts."""
     for model in apps.get_models(include_auto_created=True):
-        meta = model._meta
-        if meta.can_migrate(connection) and router.allow_migrate_model(connection.alias, model):
-            rows = connection.schema_editor().look_up("SELECT lower(name) FROM pragma_table_xinfo(?)", meta.db_table)
-            columns = [each.column for each in meta.local_concrete_fields if each.db_type(connection)]
-            if lacking := [column for column in columns if (column.lower(),) not in rows]:
-                what = f"the column {', '.join(lacking)} of" if rows else "the table"
-                yield f"After the migrations, {what} {meta.db_table} is missing. Create it in a new migration."
+        meta, table = model._meta, model._meta.db_table
+        if not meta.can_migrate(connection) or not router.allow_migrate_model(connection.alias, model):
+            continue
+        stored = dict(connection.schema_editor().look_up(_COLUMNS, table))
+        declared = {each.column.lower() for each in meta.local_concrete_fields if each.db_type(connection)}
+        if has_skipped and (lacking := ", ".join(sorted(declared - stored.keys()))):
+            what = f"the column {lacking} of" if stored else "the table"
+            yield f"After the migrations, {what} {table} is missing. Create it in a new migration."
+        for column in (name for name, is_required in stored.items() if is_required and name not in declared):
+            yield (
+                f"After the migrations, {table} has the NOT NULL column {column}, which its model lacks, so each "
+                f'insert fails. Add a migration with RunSQL("ALTER TABLE {table} DROP COLUMN IF EXISTS {column}").'
+            )

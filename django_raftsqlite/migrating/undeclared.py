@@ -26,6 +26,7 @@ from .stored import (
     joined,
     needing,
     read_table,
+    savepoint,
     views_of,
     without_parts,
     written_columns,
@@ -236,7 +237,7 @@ def _has_values(editor: Any, table: str, column: str) -> bool:
 @contextmanager
 def _replacing_column(editor: Any, table: str, column: str) -> Iterator[None]:
     """Drop a column that the block adds again, or raise ProgrammingError if it has values."""
-    with editor.one_transaction():
+    with savepoint(editor):
         if _has_values(editor, table, column):
             raise ProgrammingError(
                 f'column "{column}" of relation "{table}" already exists, and has values. To keep them, put the '
@@ -254,7 +255,7 @@ def replacing_kept(editor: Any, execute: Callable[..., Any], sql: str, *others: 
     if found := re.match(r"(?i)CREATE (?:UNIQUE )?(INDEX|TRIGGER) (?:IF NOT EXISTS )?(?:main \. )?(.+)", head):
         kind, name = found[1].lower(), next(tokens(found[2])).name
         if editor.look_up(_IS_KEPT, kind, name):
-            with editor.one_transaction():
+            with savepoint(editor):
                 editor.execute(f"DROP {kind} {quoted(name)}", None)
                 return execute(sql, *others)
     elif editor.keeps_undeclared and (found := re.match(r"(?i)ALTER TABLE \S+ ADD (?:COLUMN )?(.+)", head)):

@@ -19,7 +19,7 @@ from tests.support.projects import Project
 from .databases import Databases, as_default
 from .test_columns import applied
 from .test_random_undeclared import columns_now
-from .test_raw_migrations import sql, tables
+from .test_raw_migrations import WIDEN, sql, tables
 
 TRIM = "UPDATE queries_row SET code = trim(LEADING '#' FROM code)"
 
@@ -135,6 +135,12 @@ def test_a_skipped_query_returns_no_rows(listed: ProjectState) -> None:
     found: list[Any] = []
     applied(listed, ops.RunPython(read))
     assert found == [[], [], []]
+
+
+def test_a_skipped_statement_replaces_no_kept_index(listed: ProjectState) -> None:
+    again = ops.RunSQL("CREATE INDEX IF NOT EXISTS kept ON queries_row USING hash (code)")
+    applied(listed, ops.RunSQL("CREATE INDEX kept ON queries_row (code)"), WIDEN, again)
+    assert sql("SELECT name FROM sqlite_schema WHERE name = 'kept'") == [("kept",)]
 
 
 def test_a_listed_migration_still_fails_on_its_data(listed: ProjectState) -> None:
@@ -262,6 +268,7 @@ def test_one_trial_prints_the_list_with_which_migrate_works_and_touches_nothing(
             'migrations.RunSQL("ALTER TABLE shop_page ADD IF NOT EXISTS n int")',
             "the column n of shop_page is missing",
         ),
+        ('migrations.RunSQL("ALTER TABLE shop_page ADD m int NOT NULL")', "the NOT NULL column m, which"),
     ],
 )
 def test_a_trial_goes_on_and_names_what_the_option_cannot_mend(
