@@ -25,6 +25,7 @@ from ..dbapi.capabilities import UpgradeUnfinished
 from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
+from .collation.queries import SortingByKeys
 from .containers import is_array
 from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
@@ -98,7 +99,7 @@ def _selecting_exactly(*queries: Any) -> Iterator[None]:
             query.selects_exactly = False
 
 
-class SQLCompiler(Translating, GroupingByValue, GroupingByKeys, plain_compiler.SQLCompiler):
+class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, plain_compiler.SQLCompiler):
     """The compiler of SELECT.
 
     - ``numbers_rows`` marks the inner query of ``distinct(*fields)``, which sets ``order_of_groups``.

@@ -11,6 +11,7 @@ from django.db.models.expressions import Col
 from django.db.models.sql.where import ExtraWhere, WhereNode
 
 from ..sqlite.text import has_keyword
+from .collation.expressions import sort_key
 from .expressions.by_value import sortable
 from .expressions.sql import call, fill, is_condition, ordinary
 from .grouping import has_real_key, key_columns, rows_and_condition
@@ -59,7 +60,8 @@ def _joined(parts: list[Sql]) -> Sql:
 def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], str]:
     """Return the columns to add to the inner query, and the outer query's ORDER BY, which names those columns."""
     nodes, ordering = _keys(compiler), _ordering(compiler, order_by)
-    keys: list[Sql] = [(sql, list(params)) for sql, params in (ordinary(each, compiler) for each in nodes)]
+    compiled = (ordinary(sort_key(each, compiler), compiler) for each in nodes)
+    keys: list[Sql] = [(sql, list(params)) for sql, params in compiled]
     values = [value for value, _ in ordering]
     leading = next((place for place, value in enumerate(values) if value not in keys), None)
     if leading is not None and any(key not in values[:leading] for key in keys):

@@ -50,13 +50,14 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, default=20, help="how many failures to shrink; default: %(default)s")
     parser.add_argument("--show", metavar="OUTCOME", help="also print the cases whose outcome contains this text")
     parser.add_argument("--costs", action="store_true", help="compare the work with and without the shortcuts")
+    parser.add_argument("--collation", choices=["en_US"], help="this option, and PostgreSQL with that locale")
     options = parser.parse_args()
     warnings.simplefilter("ignore")  # of naive datetimes, and of odd regular expressions
     counts: Counter[str] = Counter()
     reasons: Counter[str] = Counter()
     groups: list[Group] = []
     shrunk = 0
-    with (meter := Meter()).counting_calls(), running_databases() as databases:
+    with (meter := Meter()).counting_calls(), running_databases(options.collation) as databases:
         runner = CostRunner(databases, meter) if options.costs else Runner(databases, options.only)
         for seed in options.seed or range(options.start, options.start + options.seeds):
             outcome = runner.run_seed(seed)

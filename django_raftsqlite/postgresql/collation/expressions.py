@@ -18,7 +18,7 @@ from ..expressions import types
 from ..expressions.rewriting import indexed
 from ..expressions.sql import argument, by_django, call, fill, over
 from ..functions.collation import CASELESS, EN_US
-from ..index_terms import indexes_of, is_column
+from ..index_terms import is_indexed
 from ..translations import Sql, is_customized, translates, translations_of
 from .derivation import Collated, collation_of
 from .names import meaning_of
@@ -71,9 +71,7 @@ def sort_key(node: Any, compiler: Any) -> Any:
 
 def _has_index(node: Any, compiler: Any) -> bool:
     """Return whether an index holds a column or a ``Collate()`` with its collation."""
-    if is_column(node):
-        return node.target.name in indexes_of(node.target.model).plain
-    return isinstance(node, functions.Collate) and indexed(node, compiler) is not None
+    return is_indexed(node) or (isinstance(node, functions.Collate) and indexed(node, compiler) is not None)
 
 
 # ---- lookups

@@ -29,6 +29,7 @@ class SortingByKeys:
     select: Any
     where: Any
     compile: Any
+    takes: Any
     _has_keys = False
 
     def get_order_by(self) -> Any:
@@ -59,7 +60,7 @@ class SortingByKeys:
         columns = [_sorted_by(term) for term, _ in order_by]
         if not (compared := self._compared_columns(columns)):
             return order_by, group_by
-        if group_by and Shortcut.GROUPING.is_on:
+        if group_by:
             group_by = self._grouped_by_keys(columns, group_by)
         return self._for_companions(order_by, compared) if Shortcut.INDEX_TERMS.is_on else order_by, group_by
 
@@ -101,7 +102,7 @@ class SortingByKeys:
             return group_by
         if self.where and not any(each.target.unique for each in columns):
             return group_by  # through the filter's index, each row of a large group would need its key
-        return [self.compile(sort_key(each, self)) for each in columns]
+        return [self.compile(sort_key(each, self)) for each in columns] if self.takes(Shortcut.GROUPING) else group_by
 
     def _compared_columns(self, order: list[Any]) -> list[Any]:
         """Return the columns whose keys the query sorts or compares."""

@@ -10,6 +10,7 @@ from django.db.models.expressions import Col, ColPairs, ExpressionList, OrderByL
 from django.db.models.sql import Query
 from django.db.models.sql.constants import LOUTER
 
+from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import types
 from .casts import as_address, coerced, without_midnight
@@ -135,4 +136,5 @@ def _order(node: Any, compiler: Any) -> Sql | None:
         copy.nulls_first, copy.nulls_last = (True, None) if node.descending else (None, True)
     if type_of(node.expression).kind == "inet":
         copy.expression = Rewritten(node.expression, as_address)
+    copy.expression = sort_key(copy.expression, compiler)
     return by_django(copy, compiler)
