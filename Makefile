@@ -154,8 +154,11 @@ oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED,
 	$(ORACLE)
 	$(ORACLE) --busy
 
-queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql", compared with PostgreSQL: SEEDS=50000 START=0 ONLY=text, or SEED=17. COSTS=1 compares their work with and without the shortcuts.
-	$(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY)) $(if $(COSTS),--costs)
+QUERIES = $(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY)) $(if $(COSTS),--costs)
+
+queries: $(INSTALLED)  ## Random ORM queries with "compatibility": "postgresql", without and with "collation", compared with PostgreSQL: SEEDS=50000 START=0 ONLY=text, or SEED=17. COSTS=1 compares their work with and without the shortcuts.
+	$(QUERIES)
+	$(QUERIES) --collation en_US
 
 # Under root, the server runs as another user, who must be able to read this folder.
 POSTGRESQL_18 ?= $(CURDIR)/$(VENV)/postgresql-18

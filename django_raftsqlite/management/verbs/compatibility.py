@@ -18,8 +18,9 @@ def add(verbs: Verbs) -> None:
     """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "compatibility",
-        help='after OPTIONS["compatibility"] has changed on all machines, make the constraints, indexes and stored '
-        "values agree with it; names the rows that are in the way, and can be repeated",
+        help='after OPTIONS["compatibility"] or OPTIONS["collation"] has changed on all machines, make the '
+        "constraints, indexes and stored values agree with it; names the rows that are in the way, and can be "
+        "repeated",
     )
     add_database(parser)
 
