@@ -245,6 +245,7 @@ class ReadCommittedTransaction(LockingTransaction):
         session = self.session
         if session is None or self.state is not State.HAS_TURN or not self._steps_aside_soon:
             return
+        is_awaited = self._pace.is_awaited
         self._pace.stayed()
         try:
             if not self._doubt() and self._is_abridged():
@@ -256,7 +257,10 @@ class ReadCommittedTransaction(LockingTransaction):
         except BaseException as error:  # an interruption, after which the script may be half rewritten
             self._lose(error)
             raise
-        self.deadline.outwaits_turns |= self.session is self._ended_session
+        if self.session is self._ended_session:
+            self.deadline.outwaits_turns = True
+            if self._is_large and is_awaited:
+                self._pace.let_writers_finish(self._node)
 
     def _doubt(self) -> str:
         """Return the reason why the transaction cannot be sure to return after a pause, or ""."""

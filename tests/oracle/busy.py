@@ -14,7 +14,7 @@ from django.db import connection, transaction
 from django.db.models import F
 
 from django_raftsqlite import TransactionConflict
-from django_raftsqlite.dbapi import read_committed
+from django_raftsqlite.dbapi import read_committed, row_claim
 from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.dbapi.settling import merging, parts
 from django_raftsqlite.sqlite.trial import locking, touched_rows
@@ -48,6 +48,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
         (read_committed, "WORK_UNIT", random.choice([1, 100])),
         (read_committed, "JOB_WORK", 1),
+        (row_claim, "DEADLOCK_SECONDS", 0.05),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:

@@ -211,6 +211,9 @@ class DirectNode:
         self.reached.append(version)
         return lineage == self.base.lineage and version <= self.base.version
 
+    def wait_for_entry(self, _index: int, *, timeout: float) -> int:
+        return self._machine.applied_index
+
     def kept_waiting(self, _transaction: str, **_options: bool) -> float:
         return 0.0
 

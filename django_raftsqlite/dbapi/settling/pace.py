@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from math import inf
 
 from ...common.clock import monotonic
+from ...exceptions import HostLost, Unavailable
+from ...node.api import Node
 
 WAIT_SECONDS = 0.1
 """The time for which writers wait at least. Most transactions end sooner, and never step aside while busy."""
 WORK_FACTOR = 2
 """How many times as long as its last pause and return took a transaction works before the next."""
+QUIET_SECONDS = 0.02
+"""The time without a log entry after which the writers who have passed seem to be done."""
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
 _ABRIDGED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
 
@@ -57,6 +62,18 @@ class Pace:
         """Record how long it took to run the script again."""
         if self._pause is not None:
             self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()
+
+    def let_writers_finish(self, node: Node) -> None:
+        """Wait while others go on writing, for at most as long as a return takes.
+
+        A request often writes several times, and would otherwise wait for the transaction before each write.
+        """
+        ends, index = monotonic() + self._cost, 0
+        with suppress(Unavailable, HostLost):
+            while monotonic() + QUIET_SECONDS < ends:
+                before, index = index, node.wait_for_entry(index, timeout=QUIET_SECONDS)
+                if index == before:
+                    return
 
     def stayed(self) -> None:
         """Record that the transaction could not step aside, so that it does not try again at once."""

@@ -383,7 +383,9 @@ class ScratchLane:
                 return None  # SQLite ignores the pragma within a transaction
             scratch.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
-        scratch.record(turn.author.locker)
+        holders = scratch.record(turn.author.locker)
+        if any(holder.segments for holder in holders.values()):
+            turn.timer.see_job()
         return base
 
     def _again(self, committing: Committing) -> bool:

@@ -42,6 +42,7 @@ class TurnTimer:
     __slots__ = (
         "_asked_at",
         "_began",
+        "_beside_job",
         "_idled",
         "_takes_locks",
         "_wanted_since",
@@ -60,7 +61,7 @@ class TurnTimer:
     def __init__(self, allowance: Allowance, *, takes_locks: bool) -> None:
         self.allowance = allowance
         self._takes_locks = takes_locks
-        self.ran = self.busy = self.steps_aside = False
+        self.ran = self.busy = self.steps_aside = self._beside_job = False
         self.worked = self.replay = self.reading = 0.0
         self.used = self._began = monotonic()
         self._wanted_since = self.oldest_waiter = inf
@@ -73,6 +74,10 @@ class TurnTimer:
     def enter_scratch(self) -> None:
         """Record that scratch holds none of the transaction's statements."""
         self.replay = self.reading = 0.0
+
+    def see_job(self) -> None:
+        """Record that a large transaction has stepped aside. If it passed, this one would wait for long."""
+        self._beside_job = True
 
     def begin_work(self, *, statement: bool = False) -> None:
         """Record the end of a pause."""
@@ -153,7 +158,7 @@ class TurnTimer:
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
-        return max(self.allowance.pause, 2 * self.replay)
+        return max(self.allowance.pause, 2 * self.replay, MAX_PAUSE_SECONDS if self._beside_job else 0.0)
 
     @property
     def _publishes_at(self) -> float:

@@ -20,7 +20,7 @@ from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import PUBLISH, Blocked, read_holders
+from ..replay.row_locks import PUBLISH, Blocked, Holders, read_holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
@@ -120,14 +120,15 @@ class Scratch:
         connection.execute(f"SAVEPOINT {_ON_TOP}")
         self._on_top = True
 
-    def record(self, locker: Locker = _NOBODY) -> None:
-        """Make the transaction just begun respect row locks, and record its changed rows for :meth:`seen`."""
+    def record(self, locker: Locker = _NOBODY) -> Holders:
+        """Make the transaction just begun respect the row locks, and record its changed rows. Return those locks."""
         holders = read_holders(self._connection)
         if holders or locker.takes_locks:
             self._locking = Locking(self._connection, self._recorder, self._keys_of, locker, holders)
         self._records = self._protocol >= SEEN_SINCE
         compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
         self._reached = ReachedTables(self._connection) if compares else None
+        return holders
 
     def seen(self) -> SeenChanges | None:
         """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.

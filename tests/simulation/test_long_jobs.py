@@ -1,0 +1,71 @@
+"""A busy job beside visitors on three machines, in virtual time: how long they wait, and how long it may."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from unittest import mock
+
+from django_raftsqlite.dbapi.read_committed import LockingTransaction
+from django_raftsqlite.dbapi.settling import parts
+
+from .scripted import scripted
+from .test_longest_waits import keep_the_turn
+from .test_row_locks import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy
+
+RETURN_SECONDS = 0.2
+CYCLE_SECONDS = 3 * RETURN_SECONDS + 0.3
+"""The time from one pause to the next: the return, twice as much work, and the pause."""
+
+
+@contextmanager
+def with_slow_returns(**settings):
+    """Yield a cluster on which a transaction with a few rows is large, and takes a while to return."""
+    check = LockingTransaction._check_script
+
+    def slowly(transaction, session):
+        check(transaction, session)
+        cluster.world.sleep(RETURN_SECONDS if transaction._is_large else 0.0)
+
+    with (
+        mock.patch.object(parts, "FREEZE_AT", 5),
+        mock.patch.object(LockingTransaction, "_check_script", slowly),
+        scripted(**settings) as cluster,
+    ):
+        yield cluster
+
+
+def job(cluster, rows, *last):
+    """Start a transaction that saves a row every 10 ms, and so is never idle for long enough to be asked."""
+    steps = [CREATE] * 6 + [0.6, *[CREATE, 0.01] * rows, *last]
+    started = cluster.begin(cluster.second, atomic(cluster, *steps), cluster.guest(cluster.second))
+    cluster.let_pass(1.5)
+    return started
+
+
+def test_a_request_with_several_writes_waits_for_a_job_only_once():
+    with with_slow_returns() as cluster:
+        saving = job(cluster, 600)
+
+        def log_in(connection):
+            for act in (alone(FIRST), atomic(cluster, THIRD, 0.01, OTHER, 0.01), alone(FIRST)):
+                act(connection)
+
+        for machine in (cluster.first, cluster.second, cluster.third):
+            assert cluster.do(machine, log_in).seconds < CYCLE_SECONDS + RETURN_SECONDS
+            cluster.let_pass(0.1)
+        assert not saving.over and len(cluster.end(saving).result) == 606
+
+
+def test_a_job_keeps_about_half_of_its_time_however_many_writers_wait():
+    with with_slow_returns() as cluster:
+        for machine in cluster.machines:
+            keep_busy(cluster, machine, alone(OTHER))
+        assert cluster.end(job(cluster, 500)).seconds < 0.6 + 2.2 * 500 * 0.01
+
+
+def test_a_job_outwaits_a_transaction_that_keeps_the_turn_and_one_that_holds_a_row():
+    with with_slow_returns(timeout=1.0, apply_timeout=2.0) as cluster:
+        hold(cluster, cluster.third, FIRST, 20.0)
+        saving = job(cluster, 200, FIRST)
+        cluster.begin(cluster.first, keep_the_turn(cluster, 8.0))
+        assert cluster.end(saving).result[-1] == 102
