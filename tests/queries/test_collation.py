@@ -146,6 +146,8 @@ ANSWERS = {
     "distinct fields": lambda rows: rows.order_by("name", "id").distinct("name").values("name")[2:9],
     "groups": lambda rows: rows.values("name").annotate(n=Count("id")).order_by("name")[:9],
     "union": lambda rows: rows.values("name").union(rows.values("other")).order_by("-name")[1:],
+    "union in ICU's order": lambda rows: rows.values("icu").union(rows.values("icu")).order_by("icu"),
+    "a fixed text": lambda rows: rows.filter(name="eva").values("name").annotate(n=Count("id")).order_by("name")[:2],
     "union of rows": lambda rows: [each.id for each in rows.union(rows, all=True).order_by("name")],
     "lookups": lambda rows: [
         ids(rows.filter(**{f"name__{how}": value}))
@@ -197,7 +199,7 @@ ANSWERS = {
         ids(rows.filter(any_case="ÉMILE")),
         ids(rows.filter(any_case__in=["EMILE", "EVA"])),
         ids(rows.alias(x=Coalesce("any_case", Value(""), output_field=models.TextField())).filter(x="EVA")),
-        ids(rows.filter(name=Subquery(rows.filter(id=4).values("any_case")))),
+        ids(rows.filter(name=Subquery(rows.filter(id=4).values("any_case")[:1]))),
         ids(rows.alias(x=Collate("name", "any_case")).filter(x="ZOE")),
         rows.values("any_case").distinct().count(),
     ],

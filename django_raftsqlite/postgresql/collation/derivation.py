@@ -38,7 +38,7 @@ def is_text(node: Any) -> bool:
 
 def _is_untyped(node: Any) -> bool:
     """Return whether an expression takes the type of what it is compared with, as NULL and raw SQL do."""
-    return type(types.declared_field(node)) in {NoneType, Field} and not is_text(node)
+    return type(types.declared_field(node)) in {NoneType, Field}
 
 
 def default_collation(compiler: Any) -> str:
@@ -54,11 +54,9 @@ def _reads_or_writes(query: Any) -> bool:
 def collation_of(compiler: Any, *operands: Any) -> str | None:
     """Return the order of ours in which a statement compares some texts, or None to leave them to SQLite."""
     texts = [each for each in operands if is_text(each)]
-    if (
-        not texts
-        or not _reads_or_writes(compiler.query)
-        or sum(map(_is_untyped, operands)) + len(texts) < len(operands)
-    ):
+    if not texts or not _reads_or_writes(compiler.query):
+        return None
+    if len(texts) < len(operands) and not all(is_text(each) or _is_untyped(each) for each in operands):
         return None
     reasons = (reason for each in texts for reason in _reasons(each, compiler.connection, is_whole=True))
     _, name = max(reasons, key=lambda reason: reason[0], default=(_DEFAULT, "default"))

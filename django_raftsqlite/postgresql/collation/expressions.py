@@ -16,7 +16,7 @@ from django.db.models.sql.compiler import PositionRef
 
 from ..expressions import types
 from ..expressions.rewriting import indexed
-from ..expressions.sql import argument, by_django, call, fill, over
+from ..expressions.sql import argument, by_django, call, fill, ordinary, over
 from ..functions.collation import CASELESS, EN_US
 from ..index_terms import is_indexed
 from ..translations import Sql, is_customized, translates, translations_of
@@ -30,14 +30,14 @@ INEQUALITIES: Final = (
 
 
 def _key(node: Any, collation: str) -> Any:
-    return Collated(node, lambda each, compiler: call(collation, argument(each, compiler)), models.BinaryField())
+    return Collated(node, lambda each, compiler: call(collation, ordinary(each, compiler)), models.BinaryField())
 
 
 def _comparable(node: Any, collation: str) -> Any:
     """Return a node that SQLite compares as a text under a collation."""
     if collation == EN_US:
         return _key(node, collation)
-    return Collated(node, lambda each, compiler: fill(f"({{0}}) COLLATE {collation}", argument(each, compiler)))
+    return Collated(node, lambda each, compiler: fill(f"({{0}}) COLLATE {collation}", ordinary(each, compiler)))
 
 
 def _as_text(found: Sql, collation: str) -> Sql:
@@ -77,7 +77,7 @@ def _has_index(node: Any, compiler: Any) -> bool:
 # ---- lookups
 
 
-def operands_of(lookup: Any) -> list[Any]:
+def _operands(lookup: Any) -> list[Any]:
     """Return the expressions that a lookup compares."""
     others = lookup.rhs.get_source_expressions() if isinstance(lookup.rhs, ExpressionList) else [lookup.rhs]
     return [lookup.lhs, *(each for each in others if hasattr(each, "as_sql"))]
@@ -99,7 +99,7 @@ def _collating(lookup: Any, compiler: Any, collation: str) -> Sql:
 
 @translates(*INEQUALITIES)
 def _inequality(node: Any, compiler: Any) -> Sql | None:
-    collation = collation_of(compiler, *operands_of(node))
+    collation = collation_of(compiler, *_operands(node))
     if collation == EN_US:
         # The empty text comes first in any order, and the condition of an index may have this very comparison.
         return None if isinstance(node.rhs, str) and not node.rhs else by_keys(node, compiler)
@@ -111,7 +111,7 @@ def _equality(node: Any, compiler: Any) -> Sql | None:
     """Ignore case also where SQLite would not pass a column's collation on, as through a function."""
     if type(node.lhs) is Col and node.rhs_is_direct_value():
         return None
-    return _collating(node, compiler, CASELESS) if collation_of(compiler, *operands_of(node)) == CASELESS else None
+    return _collating(node, compiler, CASELESS) if collation_of(compiler, *_operands(node)) == CASELESS else None
 
 
 # ---- the least and the greatest text
