@@ -17,7 +17,6 @@ from django.db.models import F
 from django.db.models.functions import Cast, Concat, Now, Upper
 
 from django_raftsqlite.postgresql.constraints import with_conflict_target
-from django_raftsqlite.sqlite.text import quoted
 
 from .databases import Databases, answer_of, as_default
 from .test_constraints import attempt, model_of
@@ -171,7 +170,7 @@ def test_an_upsert_whose_target_is_not_recognized_fails(databases: Databases) ->
     model = model_of({"v": text(9, null=True)})
     model._meta.constraints = [models.UniqueConstraint(fields=["v"], nulls_distinct=False, name="one")]
     with pytest.raises(NotSupportedError, match="cannot find the columns of ON CONFLICT"):
-        with_conflict_target('ON CONFLICT(v) DO UPDATE SET "v" = 1', model._meta.fields, ["v"], quoted)
+        with_conflict_target('ON CONFLICT(v) DO UPDATE SET "v" = 1', model._meta.fields, ["v"], databases.here)
 
 
 @pytest.mark.parametrize(
