@@ -26,13 +26,15 @@ def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_p
         site.manage(*command("moving.md", "migrate"))
         site.manage(*command("moving.md", "--from postgresql"), "--yes")
 
-        site.manage(*command("moving.md", "backup"))
-        site.use("plain", ours, block("moving.md", "plain.sqlite3"), "INSTALLED_APPS.remove('django_raftsqlite')")
-        assert site.shell(LOOK + NEXT) == expected
-
         site.use("new", f"DATABASES['default'] = {new}")
         site.manage(*command("moving.md", "migrate"))
         site.use("leaving", ours, f"DATABASES['postgresql'].update({new})")
         site.manage(*command("moving.md", "--to postgresql"), "--yes")
         site.use("new", f"DATABASES['default'] = {new}")
+        assert site.shell(LOOK + NEXT) == expected
+
+        site.use("switched_off", ours, "DATABASES['default']['OPTIONS'] = {}")
+        site.manage(*command("moving.md", "compatibility"))
+        site.manage(*command("moving.md", "backup"))
+        site.use("plain", ours, block("moving.md", "plain.sqlite3"), "INSTALLED_APPS.remove('django_raftsqlite')")
         assert site.shell(LOOK + NEXT) == expected
