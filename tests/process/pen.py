@@ -58,6 +58,8 @@ def main(name: str, record: str) -> None:
                 time.sleep(PACE)
         except Ended:
             print(f"ended while {name} {number} was under way", file=sys.stderr)
+        finally:
+            signal.alarm(0)  # it would kill a process whose exit is slow
 
 
 if __name__ == "__main__":
