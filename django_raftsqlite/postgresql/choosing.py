@@ -10,15 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cache, cached_property
+from math import inf
 from typing import Any, Final
 
 import apsw
+from django.db.models import Max, Min
 from django.db.models.sql.compiler import SQLCompiler
 
 from ..exceptions import Error
 from ..gateway import Gateway, SQLiteConnection
 from ..sqlite.text import quoted
+from .expressions.rewriting import walk
 from .probing import Trial
 from .shortcuts import Shortcut
 from .translations import Sql
@@ -70,15 +73,35 @@ class Choosing(SQLCompiler):
         if (chosen := _chosen.get()) is None:
             return write()
         sql, taken = self._written(write, _ALL)
-        if not taken or (taken == {Shortcut.NARROWING} and len(self.query.alias_map) == 1):
-            return sql  # the planner of a search knows enough about one table
+        if not taken or self._needs_no_trial(taken):
+            return sql
         if (key := repr(sql)) not in chosen:
             with suppress(Error), Gateway.behind(self.connection).reading() as reader:  # the query reports an outage
-                judge = _Judge(self, reader, lambda: as_select(write()))
+                plain = cache(write)
+                judge = _Judge(self, reader, lambda: as_select(plain()))
                 while taken and not judge.accepts(Trial(reader, as_select(sql)), taken):
-                    sql, taken = self._written(write, tuple(each for each in _ALL if each in taken)[1:])
+                    rest = tuple(each for each in _ALL if each in taken)[1:]
+                    sql, taken = self._written(write, rest) if rest and judge.is_dear else (plain(), set())
             chosen[key] = sql
         return chosen[key]
+
+    def _needs_no_trial(self, taken: set[Shortcut]) -> bool:
+        """Return whether the query leaves SQLite no worse plan than the plain one."""
+        query = self.query
+        if taken == {Shortcut.GROUPING}:
+            return not query.where
+        if len(query.alias_map) > 1:
+            return False
+        if taken == {Shortcut.INDEX_TERMS}:  # any index beats a scan, unless the scan is sorted and ends early
+            is_sorted = (
+                query.order_by or query.extra_order_by or (query.default_ordering and query.get_meta().ordering)
+            )
+            aggregates = (node for each in query.annotations.values() for node in walk(each))
+            may_stop = (is_sorted and query.high_mark is not None) or any(
+                isinstance(each, Min | Max) for each in aggregates
+            )
+            return len(list(query.where.leaves())) == 1 and not may_stop
+        return taken == {Shortcut.NARROWING}  # the planner of a search knows enough about one table
 
     def _written(self, write: Callable[[], Sql], allowed: tuple[Shortcut, ...]) -> tuple[Sql, set[Shortcut]]:
         self._allowed, self._taken = allowed, set()
@@ -135,24 +158,24 @@ class _Judge:
 
     def _budgets(self) -> Iterator[int]:
         """Yield rising numbers of steps, each at most half of what the plain SQL needs."""
-        if not self._is_dear:
+        if not self.is_dear:
             return
         yield _MANY_STEPS // 2
         if self._steps_of_scan > _MANY_STEPS:
             yield self._steps_of_scan
 
     @cached_property
-    def _is_dear(self) -> bool:
-        return not self._plain.ends_within(_MANY_STEPS)
+    def is_dear(self) -> bool:
+        """Whether the plain SQL may take so long that further trials are worth their time."""
+        return not self._sees_data or self._plain.count(_MANY_STEPS) == inf
 
     @cached_property
     def _steps_of_scan(self) -> int:
         if self._scanned is None:
             return 0
         table = quoted(self._query.alias_map[self._scanned].table_name.strip('"'))
+        numbers_all = self._query.distinct_fields and not self._query.where
         with suppress(apsw.Error):
             ((rows,),) = self._reader.execute(f"SELECT count(*) FROM {table}").fetchall()
-            return int(rows) * (
-                _STEPS_TO_NUMBER_A_ROW if self._query.distinct_fields and not self._query.where else 1
-            )
+            return int(rows) * (_STEPS_TO_NUMBER_A_ROW if numbers_all else 1)
         return 0

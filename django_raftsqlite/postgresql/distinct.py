@@ -73,7 +73,9 @@ def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], st
     outer = [(value, direction) for value, direction in ordering if value in keys]
     columns += [(None, value, f"group {place}") for place, (value, _) in enumerate(outer)]
     order_of_groups = [f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer)]
-    if _can_look_up_groups(compiler, [nodes[keys.index(value)] for value, _ in outer], within):
+    groups = [nodes[keys.index(value)] for value, _ in outer]
+    take = compiler.may_take if _has_only_one_plan(compiler.query, groups, order_by) else compiler.takes
+    if _can_look_up_groups(compiler, groups, within) and take(Shortcut.DISTINCT):
         _keep_first_rows(compiler, [sql for (sql, _), _ in outer], order_of_groups, within)
     return columns, ", ".join(order_of_groups)
 
@@ -92,6 +94,13 @@ def _can_look_up_groups(compiler: Any, keys: list[Any], within: list[Sql]) -> bo
     return has_real_key(query.model, query.alias_map[query.base_table]) and not query.get_meta().is_composite_pk
 
 
+def _has_only_one_plan(query: Any, keys: list[Any], order_by: list[Any]) -> bool:
+    """Return whether one index has the groups and the order within them, and no condition offers another index."""
+    ordered = [getattr(term.expression, "source", term.expression) for term, _ in order_by[len(keys) :][:1]]
+    is_alone = not query.where and len(query.alias_map) == 1
+    return is_alone and lead_an_index(keys, None) and lead_an_index([*keys, *ordered], None)
+
+
 def _groups(rows: Sql, condition: Sql, keys: list[str], order: list[str], limit: str) -> Sql:
     """Return the SELECT of the keys of the first groups."""
     if limit and len(keys) > 1:  # SQLite stops early only if one index has all keys, so limit the first key first
@@ -105,7 +114,7 @@ def _groups(rows: Sql, condition: Sql, keys: list[str], order: list[str], limit:
 def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str], within: list[Sql]) -> None:
     """Restrict the inner query to the first row of each group, up to the end of the slice."""
     query = compiler.query
-    if (source := rows_and_condition(compiler)) is None or not compiler.takes(Shortcut.DISTINCT):
+    if (source := rows_and_condition(compiler)) is None:
         return
     rows, condition = source
     groups = _groups(*source, keys, order_of_groups, compiler.connection.ops.limit_offset_sql(0, query.high_mark))

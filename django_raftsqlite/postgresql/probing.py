@@ -8,8 +8,10 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from functools import cached_property
+from math import inf
 from typing import Any, Final
 
+import apsw
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models.sql.where import WhereNode
 
@@ -37,11 +39,13 @@ class Trial:
         # SQLite would count the steps of a cached statement's earlier runs too.
         return self._reader.execute(prefix + self._sql, tuple(map(adapt, bound(self._params))), can_cache=False)
 
-    def count(self, steps: int) -> int | None:
-        """Return the number of rows, or None if SQLite needs more steps."""
+    def count(self, steps: int) -> float | None:
+        """Return the number of rows, which is infinite if SQLite needs more steps, or None after an error."""
         self._reader.set_progress_handler(lambda: True, min(steps, _MOST_STEPS), id=Trial)
         try:
             return sum(1 for _ in self._run())
+        except apsw.InterruptError:
+            return inf
         except Exception:
             return None
         finally:
@@ -49,7 +53,7 @@ class Trial:
 
     def ends_within(self, steps: int) -> bool:
         """Return whether SQLite finds all rows in so many steps."""
-        return self.count(steps) is not None
+        return self.count(steps) not in {inf, None}
 
     @cached_property
     def plan(self) -> list[str]:
@@ -75,6 +79,11 @@ class Probe:
 
     def __init__(self, compiler: Any, reader: SQLiteConnection, conditions: list[Any]) -> None:
         self._compiler, self._reader, self._conditions = compiler, reader, conditions
+
+    @property
+    def uses_indexes(self) -> bool:
+        """Whether ordinary indexes serve the conditions."""
+        return self._select is not None
 
     def finds_at_most(self, rows: int) -> bool:
         """Return whether ordinary indexes quickly reduce the tables to so few rows."""

@@ -6,7 +6,7 @@ The added term `outer.key IN (SELECT inner.key ...)` follows from the ``Exists()
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from django.db.models import Exists, Lookup, lookups
 from django.db.models.sql import Query
@@ -21,8 +21,6 @@ from .expressions.types import type_of
 from .index_terms import conditions_of, is_column, lead_an_index, with_index_terms
 from .probing import FEW_ROWS, Probe
 from .shortcuts import Shortcut
-
-_MOST_ROWS: Final = 5000
 
 
 def with_semi_joins(where: Any, compiler: Any) -> Any:
@@ -73,17 +71,17 @@ def _keys(query: Any, outer_query: Any) -> tuple[Any, Any] | None:
 
 
 def _term(query: Any, compiler: Any, others: list[Any]) -> ExtraWhere | None:
-    """Return the term for a subquery, if it finds few rows, and the outer query's ``others`` do not."""
+    """Return the term for a subquery, if indexes find its rows, and the outer query's ``others`` leave many."""
     filters = [each for each in conditions_of(query.where, AND) if _is_filter(each, query)]
     if not filters or (keys := _keys(query, compiler.query)) is None:
         return None
     inner = query.get_compiler(connection=compiler.connection)
+    inner.takes = compiler.may_take  # the term is not correlated, and is tried with the outer query
     condition = with_index_terms(WhereNode(filters), inner)
     others = [with_index_terms(each, compiler) for each in others]
-    most = _MOST_ROWS if compiler.query.high_mark is None else _MOST_ROWS // 5  # a slice may end the scan early
     with suppress(Error), Gateway.behind(compiler.connection).reading() as reader:  # the query reports an outage
         is_narrow = Probe(compiler, reader, others).finds_at_most(FEW_ROWS)
-        if not is_narrow and Probe(inner, reader, [condition]).finds_at_most(most):
+        if not is_narrow and Probe(inner, reader, [condition]).uses_indexes:
             tables, params = inner.get_from_clause()
             rows = fill("{0} WHERE {1}", (" ".join(tables), params), inner.compile(condition))
             sql, values = fill(

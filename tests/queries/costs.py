@@ -165,6 +165,8 @@ def _fill(connection: Any, seed: str, *, analyze: bool) -> None:
 def _build_indexes(connection: Any) -> None:
     node = Gateway.behind(connection)
     filer = filing.Filer(node, node.config.timeout)
-    for index in catalog.stored(connection.schema_editor().look_up):
-        while filer.step(index.definition) is not None:
-            pass
+    unbuilt = catalog.stored(look_up := connection.schema_editor().look_up)
+    while unbuilt:
+        for index in unbuilt:
+            filer.step(index.definition)
+        unbuilt = [each for each in catalog.stored(look_up) if not each.serving]

@@ -45,6 +45,7 @@ class Purchase(Model):
         indexes = (
             models.Index(fields=["paid"], name="purchase_paid"),
             models.Index(fields=["sent", "at"], name="purchase_sent"),
+            models.Index(fields=["state", "-at"], name="purchase_state"),
             GinIndex(fields=["tags"], name="purchase_tags"),
             GinIndex(OpClass(Upper("note"), "gin_trgm_ops"), name="purchase_trigrams"),
             GinIndex(SearchVector("note", config="simple"), name="purchase_words"),
