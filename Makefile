@@ -206,7 +206,7 @@ GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if
 bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder LOCALE=1 BESIDE=1 TIMES=10.
 	$(BIN)/python -m benchmarks.grown.pages $(GROWN) $(if $(BESIDE),--beside) $(if $(TIMES),--times $(TIMES))
 
-bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes and long jobs: CUSTOMERS=50000 ONLY=job: KEEP=folder SAVES="10000 100000". WHEEL=file adds a release.
+bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes and long jobs: CUSTOMERS=50000 ONLY=job: KEEP=folder LOCALE=1 SAVES="10000 100000". WHEEL=file adds a release.
 	$(BIN)/python -m benchmarks.grown.chores $(GROWN) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(SAVES),--saves $(SAVES))
 
 search-answers: $(INSTALLED)  ## The functions of search and trigrams on random input, compared with PostgreSQL: SEEDS=10000. TEXTS=django/docs adds paragraphs.
