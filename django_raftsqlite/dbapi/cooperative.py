@@ -14,12 +14,14 @@ from typing import Any
 import apsw
 
 from ..common.clock import monotonic
+from ..common.protocols import LOCK_SEGMENTS_SINCE
 from ..common.shortages import log_shortage
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import Held, Holder, Segments, merged, publication
+from ..sqlite.replay.row_locks import Held, Holder, Segments, for_record, grouped, publication
+from ..sqlite.tables import read_protocol
 from ..sqlite.text import shortened
 from .freshness import expire_barriers
 from .pinning import Pins, reservation
@@ -97,6 +99,7 @@ class CooperativeTransaction(Transaction):
         self._first_turn = -inf
         self._claim: RowClaim | None = None
         self._published: Holder | None = None
+        self._has_segments = False  # whether the cluster's protocol has segments, as last read
 
     @property
     def _steps_aside_soon(self) -> bool:
@@ -197,7 +200,7 @@ class CooperativeTransaction(Transaction):
     def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
         """Prepare the end of the turn. ``granted`` holds the locks of a statement that must wait for another."""
         # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
-        return Pause(self.new_rows.pins() if session.base == self._script_base else Pins(), merged(granted))
+        return Pause(self.new_rows.pins() if session.base == self._script_base else Pins(), grouped(granted))
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if monotonic() >= (deadline := self.deadline.for_rows()):
@@ -245,8 +248,10 @@ class CooperativeTransaction(Transaction):
         return True
 
     def _holder(self, session: WriteSession, pause: Pause, wanted: RowLock | None) -> Holder:
+        is_new = self._may_use_segments()
+        held, segments = for_record(pause.held, pause.segments if is_new else None)
         return Holder(
-            pause.held,
+            held,
             wanted,
             session.base.version,
             self._node.config.address,
@@ -254,9 +259,14 @@ class CooperativeTransaction(Transaction):
             *self._thread,
             time.time() - (monotonic() - self._began),
             shortened(self._latest),
-            pause.work,
-            pause.segments,
+            pause.work if is_new else 0,
+            segments,
         )
+
+    def _may_use_segments(self) -> bool:
+        if not self._has_segments:
+            self._has_segments = read_protocol(self._readers.idle().connection) >= LOCK_SEGMENTS_SINCE
+        return self._has_segments
 
     def _commit_instead(
         self, session: WriteSession, checks: Sequence[Step], writes: Sequence[tuple[str, Parameters]]

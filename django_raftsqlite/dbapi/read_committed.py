@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, pairwise
+from types import MappingProxyType
 from typing import Any
 
 import apsw
 
 from ..common.clock import monotonic
-from ..common.protocols import LOCK_SEGMENTS_SINCE
 from ..exceptions import Error, TransactionConflict
 from ..node.api import Author, LeaseLost, RowLocked, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowLock, Statement, result_digest
@@ -20,7 +20,7 @@ from ..sqlite.errors import StatementError
 from ..sqlite.replay import row_locks
 from ..sqlite.replay.row_locks import CHANGED, COUNT_PUBLISHED, LOCKED, UNIQUE_VALUE, WHOLE, Held, Segment, Segments
 from ..sqlite.sql.selects import is_unaffected
-from ..sqlite.tables import read_base, read_protocol
+from ..sqlite.tables import read_base
 from ..sqlite.text import QUERIES, folded, traits
 from ..sqlite.trial.settled import RECORD_ALL_ROWS
 from . import script
@@ -54,7 +54,8 @@ class LockingTransaction(CooperativeTransaction):
     takes_locks = True
     _waited = False
     _work = 0
-    _has_segments = False  # whether the cluster's protocol has segments, as last read
+    _published_locks: Held = MappingProxyType({})  # those of the last pause, apart from frozen parts
+    _published_parts = 0  # the number of frozen parts at that pause
 
     def keep_turn(self) -> None:
         self.takes_locks = self.takes_locks and self.session is not None
@@ -88,13 +89,17 @@ class LockingTransaction(CooperativeTransaction):
         holder = self._published
         if holder is None or not self.takes_locks:
             return False
-        published = [(table, key) for table, keys in holder.held.items() for key in keys]
+        published = [(table, key) for table, keys in self._published_locks.items() for key in keys]
         if holder.wanted is not None and holder.wanted.mode == LOCKED:
             published.append(holder.wanted[:2])
-        needed, in_parts = row_locks.merged(self._locks()), parts.frozen(self._net)
-        if row_locks.by_name(holder.segments).keys() - {each.name for part in in_parts for each in part.values()}:
-            return True
-        return any(key not in needed.get(table, ()) for table, key in published)
+        needed = row_locks.grouped(self._locks())
+        is_cut = len(parts.frozen(self._net)) < self._published_parts
+        return is_cut or any(key not in needed.get(table, ()) for table, key in published)
+
+    def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
+        if ended := super()._end_turn(session, pause, wanted):
+            self._published_locks, self._published_parts = pause.held, len(parts.frozen(self._net))
+        return ended
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         if isinstance(outcome, StatementError) and self.takes_locks:
@@ -122,21 +127,16 @@ class LockingTransaction(CooperativeTransaction):
         """Return the row locks, except those of frozen parts."""
         return [lock for step in self._net for lock in step.footprint.locks]
 
-    def _may_use_segments(self) -> bool:
-        if not self._has_segments:
-            self._has_segments = read_protocol(self._readers.idle().connection) >= LOCK_SEGMENTS_SINCE
-        return self._has_segments
-
     def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
         if not self.takes_locks:
             return super()._plan_pause(session, granted)
         pause = self._plan_locks(session, granted)
-        pause.work = self._work // WORK_UNIT if self._may_use_segments() else 0
+        pause.work = self._work // WORK_UNIT
         return pause
 
     def _plan_locks(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:  # noqa: ARG002
         locks = self._locks()
-        pause = Pause(self.new_rows.pins(locked=True), row_locks.merged([*locks, *granted]))
+        pause = Pause(self.new_rows.pins(locked=True), row_locks.grouped([*locks, *granted]))
         if locks:
             pause.rewrite = lambda: self._script.add(self._publication_check({}))
         return pause
@@ -266,8 +266,12 @@ class ReadCommittedTransaction(LockingTransaction):
         """Return the reason why the transaction cannot be sure to return after a pause, or ""."""
         if self.deadline.limits.turn == self.deadline.limits.cluster:
             return "its connection would not wait for another turn"
-        if not self._may_use_segments() and any(WHOLE in keys for keys in row_locks.merged(self._locks()).values()):
-            return "a member still runs an older release"
+        if why := self._why_not_repeatable():
+            return why
+        if not self._may_use_segments():
+            held, _ = row_locks.for_record(row_locks.grouped(self._locks()), None)
+            if any(WHOLE in keys for keys in held.values()):
+                return "a member still runs an older release"
         steps = (step for step in self._net if not step.footprint.abridged)
         return next((step.footprint.doubt for step in steps if step.footprint.doubt), "")
 
@@ -343,7 +347,7 @@ class ReadCommittedTransaction(LockingTransaction):
 
     def _plan_locks(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
         index = self._frozen_locks if self._may_use_segments() else None
-        if index is not None and self._is_abridged():
+        if index is not None and self._script.repeatable and self._is_abridged():
             self._record_all_rows(session)
         pins = self.new_rows.pins(locked=True, settles=True)
         self._frozen_locks.follow(parts.frozen(self._net))
@@ -351,15 +355,14 @@ class ReadCommittedTransaction(LockingTransaction):
         levels = parts.settle([self._net[start:end] for start, end in pairwise(marks)], index)
         steps = [*chain.from_iterable(levels)]
         locks = [lock for step in steps for lock in step.footprint.locks]
-        loose = row_locks.merged(locks) if index is None else index.missing(locks)
+        missing = row_locks.grouped if index is None else index.missing
+        loose = missing(locks)
         segments = _by_table(parts.frozen(steps))
         lock_check = self._publication_check(segments) if loose or segments else None
         checks = [step for step in steps if isinstance(step, SettledPart) and step.statement.parameters]
         settled = self._settled_script([*filter(None, [lock_check]), *checks], levels)
         pins.complete = settled.repeatable
-        held = row_locks.merged([*locks, *granted]) if index is None else index.missing([*locks, *granted])
-        if index is not None and len(granted) >= parts.FREEZE_AT:  # too many for the record itself
-            held, segments = {}, _by_table([*parts.frozen(steps), {table: Segment.of(held[table]) for table in held}])
+        held = missing([*locks, *granted]) if granted else loose
         new_checks = [check for check in checks if check.statement.expect is None]
         return Pause(pins, held, segments, 0, new_checks, partial(self._adopt, settled, levels, loose, lock_check))
 

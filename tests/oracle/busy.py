@@ -17,6 +17,7 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.dbapi import read_committed, row_claim
 from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.dbapi.settling import merging, parts
+from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 
 from .models import Product
@@ -48,6 +49,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
         (read_committed, "WORK_UNIT", random.choice([1, 100])),
         (read_committed, "JOB_WORK", 1),
+        (row_locks, "MAX_KEYS", random.choice([1, 1000])),
         (row_claim, "DEADLOCK_SECONDS", 0.05),
     ]
     _patches.close()

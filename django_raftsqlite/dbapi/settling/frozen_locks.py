@@ -60,4 +60,4 @@ class FrozenLocks:
 
 
 def _new_rows(known: Mapping[int, int], keys: Mapping[int, int]) -> int:
-    return sum(key != WHOLE and key not in known and not mode & UNIQUE_VALUE for key, mode in keys.items())
+    return row_locks.count_rows(mode for key, mode in keys.items() if key != WHOLE and key not in known)

@@ -43,9 +43,9 @@ EVERYTHING = RowLock("", WHOLE, LOCKED)
 """The request that waits for all row locks."""
 
 MAX_ROWS = 100_000
-"""The most rows of a table that a read committed transaction locks one by one. Above that, the table is locked."""
+"""The most rows of a table that are locked one by one. Above that, the table is locked."""
 MAX_KEYS = 1000
-"""The same for the rows and unique values of a transaction without segments."""
+"""The most keys of a table in the record itself. More go into a segment, or in older protocols lock the table."""
 LEASE_MS = 3750
 """The time for which row locks outlast their publication or last renewal. This is a rule of replay."""
 FIRST_LEASE_MS = 3000
@@ -147,6 +147,10 @@ class Holder(NamedTuple):
         modes = reduce(or_, self.held.get(table, {}).values(), 0)
         return reduce(or_, (segment.modes for segment in self.segments.get(table, ())), modes)
 
+    def keys_in(self, table: str) -> set[int]:
+        """Return all keys of a table that are held. This decodes the segments."""
+        return set(self.held.get(table, ())).union(*(segment.decoded() for segment in self.segments.get(table, ())))
+
     def count_in(self, table: str) -> int:
         """Return about how many keys of a table are held."""
         return len(self.held.get(table, ())) + sum(len(segment.locks) for segment in self.segments.get(table, ()))
@@ -218,10 +222,22 @@ def whole_table(modes: Iterable[int]) -> dict[int, int]:
     return {WHOLE: LOCKED | CHANGED | max(mode & KEY for mode in modes)}
 
 
-def merged(locks: Iterable[RowLock]) -> Held:
-    """Group locks by table. More than :data:`MAX_KEYS` locks of a table become one lock on the table."""
-    held = grouped(locks)
-    return {table: whole_table(keys.values()) if len(keys) > MAX_KEYS else keys for table, keys in held.items()}
+def count_rows(modes: Iterable[int]) -> int:
+    """Return how many of some locks stand for rows."""
+    return sum(not mode & UNIQUE_VALUE for mode in modes)
+
+
+def for_record(held: Held, segments: Segments | None) -> tuple[Held, Segments]:
+    """Return the locks that stand in a record, and its segments. ``segments`` is None if the protocol has none."""
+    own, segmented = {}, dict(segments or {})
+    for table, keys in held.items():
+        if len(keys) <= MAX_KEYS:
+            own[table] = keys
+        elif segments is None or count_rows(keys.values()) > MAX_ROWS:
+            own[table] = whole_table(keys.values())
+        else:
+            segmented[table] = [*segments.get(table, ()), Segment.of(keys)]
+    return own, segmented
 
 
 def blockers(holders: Holders, transaction: str, lock: RowLock) -> list[str]:

@@ -236,12 +236,15 @@ class Locking:
     def _select_free(self, keyed: KeyedSelect, statement: Statement) -> Result:
         """Run a SELECT with SKIP LOCKED.
 
-        SQLite sorts first, and returns a spare row for each lock, so that only a few rows need a test. If a join
-        repeats locked rows so often that the spare rows run out, the SELECT runs again without the locked ones.
+        SQLite sorts first, and returns a spare row for each lock, so that only a few rows need a test. The locks of a
+        large transaction count in full only if that proves necessary. If a join repeats locked rows so often that the
+        spare rows run out, the SELECT runs again without the locked ones.
         """
         select, names = keyed.select, {table.name for table in keyed.tables.values()}
         others = [holder for name, holder in self._holders.items() if name != self._locker.transaction]
-        spare = sum(min(holder.count_in(name), MAX_KEYS) + 1 for holder in others for name in names)
+        enough = sum(holder.count_in(name) + 1 for holder in others for name in names)
+        spare = min(enough, MAX_KEYS)
+        held: dict[str, set[int]] = {}  # decoded only for a second round
         needed = None if select.limit is None else select.offset + select.limit
         none_is_free = any(holder.mode_of(name, WHOLE) for holder in others for name in names)
         locked: dict[tuple[str, Row], None] = {}
@@ -249,17 +252,24 @@ class Locking:
             limit, known = None if needed is None else needed + spare, len(locked)
             sql = select.extended(keyed.columns, ["0"] if none_is_free else keyed.without(locked), limit, 0)
             result = run(self._connection, statement._replace(sql=sql))
-            free = list(islice((row for row in result.rows if self._is_free(keyed, row, locked)), needed))
+            free = list(islice((row for row in result.rows if self._is_free(keyed, row, locked, held)), needed))
             complete = not has_keyword(select.ending, "LIMIT") if limit is None else len(result.rows) < limit
             if complete or len(free) == needed or (limit is None and len(locked) == known):
                 return Result(result.columns, free[select.offset :])
-            spare *= 2
+            if limit is not None and spare < enough:
+                spare, locked = enough, {}
+                held = {name: {key for holder in others for key in holder.keys_in(name)} for name in names}
+            else:
+                spare *= 2
 
-    def _is_free(self, keyed: KeyedSelect, row: Row, locked: dict[tuple[str, Row], None]) -> bool:
+    def _is_free(
+        self, keyed: KeyedSelect, row: Row, locked: dict[tuple[str, Row], None], held: dict[str, set[int]]
+    ) -> bool:
         """Return whether a result's row can be locked at once. If not, add the obstacle's name to ``locked``."""
         for alias, key in keyed.keys(row):
             table = keyed.tables[alias]
-            if self._blockers(RowLock(table.name, table.identity.key(key), LOCKED)):
+            lock = RowLock(table.name, table.identity.key(key), LOCKED)
+            if lock.key in held.get(table.name, ()) or self._blockers(lock):
                 locked[alias, key] = None
                 return False
         return True

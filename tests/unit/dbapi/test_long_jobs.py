@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from django_raftsqlite.dbapi import read_committed, row_claim, script
+from django_raftsqlite.dbapi import cooperative, row_claim, script
 from django_raftsqlite.dbapi.settling import pace, parts
 from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import warning
@@ -18,7 +18,7 @@ from django_raftsqlite.node.cluster.turn_timer import TurnTimer
 from django_raftsqlite.sqlite.entry import decode_transaction
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
@@ -239,6 +239,33 @@ def test_a_table_is_locked_above_the_limit_of_rows_which_counts_no_unique_values
     job.commit()
 
 
+def test_a_large_write_outside_a_transaction_locks_only_its_rows_while_it_waits(site):
+    site.rows(MANY)
+    job = paused(site, "UPDATE item SET n = 0 WHERE id = 1400")
+    waiter = site.start(site.connect().execute, "UPDATE item SET n = n + 1 WHERE id > 1")
+    site.start(site.connect().execute, FIRST).result(0)
+    job.execute(ADD).fetchall()
+    job.commit()
+    assert waiter.result(scaled(5)).rowcount == 1503
+
+
+def test_skip_locked_passes_the_rows_of_a_job_in_two_rounds(site, monkeypatch):
+    for _ in range(4):
+        site.rows(MANY)
+    paused(site, "UPDATE item SET n = 0 WHERE id < 5000")
+    worker, queries, run = begin(site), [], locking.run
+    monkeypatch.setattr(locking, "run", lambda *arguments: queries.append(arguments[1].sql) or run(*arguments))
+    assert worker.execute(f"SELECT id FROM item ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == [(5000,)]
+    assert len("".join(queries)) < 1000
+
+
+def test_a_job_whose_script_is_too_large_to_repeat_commits_if_it_keeps_its_turn(site, monkeypatch):
+    monkeypatch.setattr(script, "LIMIT", 50_000)
+    monkeypatch.setattr(pace, "WORK_FACTOR", 0)
+    begin(site, MANY, f"INSERT INTO keyless VALUES ('{'x' * 50_000}')", ADD).commit()
+    assert site.rows("SELECT count(*) FROM item") == [(1504,)]
+
+
 def test_an_explicit_id_waits_for_the_jobs_new_row(site):
     job = paused(site, MANY)
     waiter = site.start(site.connect().execute, "INSERT INTO item (id) VALUES (500)")
@@ -290,7 +317,7 @@ def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch,
 
 
 def test_until_all_members_know_segments_records_keep_their_old_form_and_a_large_job_its_turn(site, monkeypatch):
-    monkeypatch.setattr(read_committed, "read_protocol", lambda _: 7)
+    monkeypatch.setattr(cooperative, "read_protocol", lambda _: 7)
     job = paused(site, *[ADD] * 20)
     ((record,),) = site.rows("SELECT value FROM _raftsqlite_meta WHERE key GLOB '[rk][oe][wy]s *'")
     assert len(row_locks.unpack(record)) == 9
