@@ -41,10 +41,14 @@ _chosen: ContextVar[dict[str, Sql] | None] = ContextVar("chosen SQL", default=No
 
 
 class Choosing(SQLCompiler):
-    """The part of the compilers that chooses between a query's plain SQL and its shortcuts."""
+    """The part of the compilers that chooses between a query's plain SQL and its shortcuts.
+
+    ``has_joins`` is noted with a shortcut, because Django forgets the joins of an order once the SQL is written.
+    """
 
     _allowed: tuple[Shortcut, ...] = ()
     _taken: set[Shortcut]
+    has_joins = False
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         token = _chosen.set({})
@@ -66,6 +70,7 @@ class Choosing(SQLCompiler):
         """Return the same as :meth:`may_take`, and if so, note that the SQL has the shortcut."""
         if allowed := self.may_take(shortcut):
             self._taken.add(shortcut)
+            self.has_joins = self.query.count_active_tables() > 1 or bool(self.query.extra_tables)
         return allowed
 
     def cheapest(self, write: Callable[[], Sql], as_select: Callable[[Sql], Sql] = lambda sql: sql) -> Sql:
@@ -90,7 +95,7 @@ class Choosing(SQLCompiler):
         query = self.query
         if taken == {Shortcut.GROUPING}:
             return not query.where
-        if len(query.alias_map) > 1:
+        if self.has_joins:
             return False
         if taken == {Shortcut.INDEX_TERMS}:  # any index beats a scan, unless the scan is sorted and ends early
             is_sorted = (
@@ -116,11 +121,12 @@ class _Judge:
 
     def __init__(self, compiler: Any, reader: SQLiteConnection, write_plain: Callable[[], Sql]) -> None:
         self._query, self._reader, self._write_plain = compiler.query, reader, write_plain
+        self._compiler = compiler
         self._sees_data = compiler.connection._uncommitted_changes() <= _MOST_UNSEEN_ROWS
 
     def accepts(self, quick: Trial, taken: set[Shortcut]) -> bool:
         """Return whether SQL with these shortcuts is cheap enough."""
-        if not self._sees_data and (len(self._query.alias_map) > 1 or taken & _NESTING):
+        if not self._sees_data and (self._compiler.has_joins or taken & _NESTING):
             return self._has_no_worse_plan(quick, taken)
         if Shortcut.NARROWING in taken:  # a few steps may be many calls of Python, so the plan comes first
             is_cheap = self._has_no_worse_plan(quick, taken) or quick.ends_within(FEW_STEPS)

@@ -97,7 +97,7 @@ def _can_look_up_groups(compiler: Any, keys: list[Any], within: list[Sql]) -> bo
 def _has_only_one_plan(query: Any, keys: list[Any], order_by: list[Any]) -> bool:
     """Return whether one index has the groups and the order within them, and no condition offers another index."""
     ordered = [getattr(term.expression, "source", term.expression) for term, _ in order_by[len(keys) :][:1]]
-    is_alone = not query.where and len(query.alias_map) == 1
+    is_alone = not query.where and query.count_active_tables() == 1
     return is_alone and lead_an_index(keys, None) and lead_an_index([*keys, *ordered], None)
 
 
