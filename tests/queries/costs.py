@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import weakref
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -24,6 +26,7 @@ from .databases import Answer, Databases, as_default
 
 SEEDS_PER_SHOP = 200
 FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 15_000, 500
+MOST_JOINED_ROWS, TOO_LARGE = 500_000, "not run, since its joins may have too many rows"
 STEPS_PER_CALL = 50
 """The fewest of SQLite's steps that take as long as a call of Python. Quick expressions trade calls for steps."""
 
@@ -107,6 +110,7 @@ class CostRunner(Runner):
         self.works = Work(), Work()
         """The work of the last case, with and without the shortcuts."""
         self._shop: int | None = None
+        self._purchases = Counter[int]()
         with databases.postgresql.cursor() as cursor:
             cursor.execute("CREATE EXTENSION IF NOT EXISTS pg_trgm")
 
@@ -115,6 +119,9 @@ class CostRunner(Runner):
 
     def run(self, case: Case) -> Outcome:
         self.load(case.seed // SEEDS_PER_SHOP)
+        joins = len(re.findall(r"purchases__|'purchases'", case.tree.code))
+        if sum(count**joins for count in self._purchases.values()) > MOST_JOINED_ROWS:
+            return Outcome(case, TOO_LARGE, Answer(""), Answer(""))
         expected = self._answer(self.databases.postgresql, case, case.tree.code, False)
         (seen, quick), (plain, work) = self._measured(case, nullcontext()), self._measured(case, switched_off())
         self.works = quick, work
@@ -150,6 +157,8 @@ class CostRunner(Runner):
                 _fill(connection, str(shop), analyze=statistics == "fresh" or not is_ours)
                 if is_ours:
                     _build_indexes(connection)
+        with as_default(self.databases.postgresql):
+            self._purchases = Counter(skewed.Purchase.objects.values_list("buyer", flat=True))
         self._shop = shop
 
 
