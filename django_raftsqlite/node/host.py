@@ -168,6 +168,7 @@ class HostedNode(Calls):
         self._noted: Members | None = None
         self._woken = self._waited = -inf
         self._expired = self._placed = monotonic()
+        self._swept = -1  # the database's version when origins were last expired
         self._timer: asyncio.TimerHandle | None = None
         address, name = config.address, config.name.name
         self._events = Events(config.observers, name=name)
@@ -597,10 +598,12 @@ class HostedNode(Calls):
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
             self._leader_client.leader.tick_locks()
         if now - self._expired > EXPIRE_INTERVAL_SECONDS:
-            self._expired = now
-            if self._applier.state.counts["origins"] > ORIGINS_KEPT:
+            self._expired, state = now, self._applier.state
+            # Origins expire by commits, so an idle cluster would propose this for ever.
+            if state.counts["origins"] > ORIGINS_KEPT and state.base.version != self._swept:
+                self._swept = state.base.version
                 self._leader_client.leader.expire_origins()
-            if self._applier.state.counts["parted"]:
+            if state.counts["parted"]:
                 self._leader_client.leader.expire_parts()
 
     def _update_successors(self) -> None:

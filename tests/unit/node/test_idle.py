@@ -1,0 +1,30 @@
+"""An idle cluster writes nothing."""
+
+from django_raftsqlite.dbapi import Connection
+from django_raftsqlite.node import host
+from django_raftsqlite.node.cluster.leader import Leader
+from tests.support.nodes import Cluster, eventually
+
+
+def test_origins_that_cannot_expire_cost_one_entry_after_each_change(tmp_path, monkeypatch):
+    def settled() -> int:
+        enough = len(ticks) + 5
+        eventually(lambda: len(ticks) > enough, "the node has ticked")
+        return len(proposals)
+
+    ticks, proposals, tick = [], [], host.HostedNode._tick_expiry
+    monkeypatch.setattr(host, "ORIGINS_KEPT", -1)
+    monkeypatch.setattr(host, "EXPIRE_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(host.HostedNode, "_tick_expiry", lambda *arguments: ticks.append(tick(*arguments)))
+    monkeypatch.setattr(Leader, "expire_origins", lambda _: proposals.append(None))
+    (node,) = Cluster(tmp_path, 1).nodes
+    connection = Connection(node, timeout=30)
+    try:
+        connection.execute("CREATE TABLE a (b)")
+        before = settled()
+        assert settled() == before > 0
+        connection.execute("CREATE TABLE c (d)")
+        assert settled() == before + 1
+    finally:
+        connection.close()
+        node.close()
