@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import apsw
 from django.db.models import Max, Min
+from django.db.models.lookups import IStartsWith
 from django.db.models.sql.compiler import SQLCompiler
 
 from ..exceptions import Error
@@ -97,15 +98,10 @@ class Choosing(SQLCompiler):
             return not query.where
         if self.has_joins:
             return False
-        if taken == {Shortcut.INDEX_TERMS}:  # any index beats a scan, unless the scan is sorted and ends early
-            is_sorted = (
-                query.order_by or query.extra_order_by or (query.default_ordering and query.get_meta().ordering)
-            )
-            aggregates = (node for each in query.annotations.values() for node in walk(each))
-            may_stop = (is_sorted and query.high_mark is not None) or any(
-                isinstance(each, Min | Max) for each in aggregates
-            )
-            return len(list(query.where.leaves())) == 1 and not may_stop
+        if taken == {Shortcut.INDEX_TERMS}:
+            # Any index beats a scan, but a range of texts calls Python for each row if SQLite scans after all.
+            lookups = list(query.where.leaves())
+            return len(lookups) == 1 and not (isinstance(lookups[0], IStartsWith) or _wants_first_rows(query))
         return taken == {Shortcut.NARROWING}  # the planner of a search knows enough about one table
 
     def _written(self, write: Callable[[], Sql], allowed: tuple[Shortcut, ...]) -> tuple[Sql, set[Shortcut]]:
@@ -114,6 +110,13 @@ class Choosing(SQLCompiler):
             return write(), self._taken
         finally:
             self._allowed = ()
+
+
+def _wants_first_rows(query: Any) -> bool:
+    """Return whether a query may end early if SQLite reads its rows in the order of some index."""
+    is_sorted = query.order_by or query.extra_order_by or (query.default_ordering and query.get_meta().ordering)
+    has_extreme = any(isinstance(node, Min | Max) for each in query.annotations.values() for node in walk(each))
+    return has_extreme or bool(is_sorted and query.high_mark is not None)
 
 
 class _Judge:
@@ -127,12 +130,14 @@ class _Judge:
     def accepts(self, quick: Trial, taken: set[Shortcut]) -> bool:
         """Return whether SQL with these shortcuts is cheap enough."""
         if not self._sees_data and (self._compiler.has_joins or taken & _NESTING):
-            return self._has_no_worse_plan(quick, taken)
+            return self._has_better_plan(quick, taken)
         if Shortcut.NARROWING in taken:  # a few steps may be many calls of Python, so the plan comes first
-            is_cheap = self._has_no_worse_plan(quick, taken) or quick.ends_within(FEW_STEPS)
+            is_cheap = self._has_better_plan(quick, taken) or quick.ends_within(FEW_STEPS)
         else:
-            is_cheap = quick.ends_within(FEW_STEPS) or self._has_no_worse_plan(quick, taken)
-        return is_cheap or any(quick.ends_within(steps // len(taken)) for steps in self._budgets())
+            is_cheap = quick.ends_within(FEW_STEPS) or self._has_better_plan(quick, taken)
+        if is_cheap or quick.plan == self._plain.plan:  # with the same plan, the added terms are only more work
+            return is_cheap
+        return any(quick.ends_within(steps // len(taken)) for steps in self._budgets())
 
     @cached_property
     def _plain(self) -> Trial:
@@ -150,17 +155,17 @@ class _Judge:
         may_stop = self._query.high_mark is not None and _SORTS.isdisjoint(self._plain.plan)
         return loops[0][0] if loops and not may_stop and self._plain.reads_all(loops[0][1]) else None
 
-    def _has_no_worse_plan(self, quick: Trial, taken: set[Shortcut]) -> bool:
-        """Return whether the plan is the plain one, or differs only by a better way into its first table."""
+    def _has_better_plan(self, quick: Trial, taken: set[Shortcut]) -> bool:
+        """Return whether the plan differs from the plain one only by a better way into its first table."""
         if not taken <= {Shortcut.INDEX_TERMS, Shortcut.NARROWING}:
             return False
         new, old = self._loops(quick), self._loops(self._plain)
-        if not (new and old):
+        if not (new and old) or new == old:
             return False
         first = old[0][0]
         inner, plain_inner = ([each for each in loops if each[0] != first] for loops in (new, old))
         is_better = self._scanned is not None or taken == {Shortcut.NARROWING}
-        return new[0][0] == first and inner == plain_inner and (is_better or quick.plan == self._plain.plan)
+        return new[0][0] == first and inner == plain_inner and is_better
 
     def _budgets(self) -> Iterator[int]:
         """Yield rising numbers of steps, each at most half of what the plain SQL needs."""

@@ -57,16 +57,15 @@ def test_the_comparison_notices_a_spoiled_plan(
     assert runner.run(case_of(code)).kind == FAILURE
 
 
-@pytest.mark.parametrize("code", [MISPLANNED[0], MISPLANNED[2]])
-def test_rows_that_are_not_committed_yet_spoil_no_plan(runner: CostRunner, code: str) -> None:
+def test_rows_that_are_not_committed_yet_spoil_no_plan(runner: CostRunner) -> None:
     runner.load(WITHOUT_STATISTICS // SEEDS_PER_SHOP)
     with as_default(runner.databases.here):
         rows = list(Purchase.objects.all())
         Purchase.objects.all()._raw_delete("default")
         with transaction.atomic():
             Purchase.objects.bulk_create(rows)
-            outcome = runner.run(case_of(code))
-    assert outcome.kind == EQUAL, runner.works
+            kinds = [runner.run(case_of(code)).kind for code in (MISPLANNED[0], MISPLANNED[2])]
+    assert kinds == [EQUAL, EQUAL]
 
 
 def test_the_comparison_counts_calls_of_python(runner: CostRunner) -> None:
