@@ -17,7 +17,7 @@ __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInser
 
 _LONGEST_CHAIN: Final = 64
 """The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
-_MAY_BE_LONG: Final = (WhereNode, Aggregate, TupleIn)
+_MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
 
 
 class WithinLimits(compiler.SQLCompiler):
