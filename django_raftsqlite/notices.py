@@ -81,7 +81,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
         )
     newest = _newest(using).number
     with connections[using].cursor() as cursor:
-        if newest == 0:
+        if newest == 0 and not _TABLE.exists(cursor):
             _TABLE.create(cursor)
         # The notice comes last: an error after it would make the caller send it twice.
         if newest > MOST_KEPT and random.random() < 0.01:

@@ -45,7 +45,8 @@ TOO_LARGE = "its statements or rows exceed 64 MiB"
 class Pause:
     """All that the end of a turn needs, computed while the transaction can still keep the turn.
 
-    - ``pins`` has the ids to reserve. Unless it is complete, the transaction may be unable to continue.
+    - ``pins`` has the ids to reserve.
+    - ``doubt`` is the reason, if any, why the transaction should rather keep the turn.
     - ``held``, ``segments`` and ``work`` go into the record of row locks.
     - ``checks`` run on the state without the transaction, and the script then expects their results.
     - ``rewrite`` changes the script after all that has succeeded.
@@ -54,6 +55,7 @@ class Pause:
     pins: Pins
     held: Held
     segments: Segments = field(default_factory=dict)
+    doubt: str = ""
     work: int = 0
     checks: Sequence[Step] = ()
     rewrite: Callable[[], object] = lambda: None
@@ -175,14 +177,13 @@ class CooperativeTransaction(Transaction):
         why = "" if urgency is Urgency.NOW else self._why_not_repeatable()
         if not why:
             pause = self._plan_pause(session, ())
-            if not (pause.pins.complete or urgency is Urgency.NOW):
-                why = TOO_LARGE if self.takes_locks else "the ids of its new rows cannot be reserved"
-            elif self._start_claim(pause):
+            why = "" if urgency is Urgency.NOW else pause.doubt
+        if not why:
+            if self._start_claim(pause):
                 self._end_turn(session, pause)
-                return
             else:
                 session.allow(self._allowance)  # the host asks again
-                return
+            return
         self._stays_because = why
         if self.policy.steps_aside >= StepsAside.SOON or self.takes_locks:
             self.lock()
@@ -191,7 +192,7 @@ class CooperativeTransaction(Transaction):
 
     def _why_not_repeatable(self) -> str:
         """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
-        if self.defines:
+        if self._depends_on_schema_change:
             return "it has changed the schema"
         if not self._script.repeatable:
             return f"{TOO_LARGE}, or it has used a table or function of one connection"
@@ -200,7 +201,8 @@ class CooperativeTransaction(Transaction):
     def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
         """Prepare the end of the turn. ``granted`` holds the locks of a statement that must wait for another."""
         # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
-        return Pause(self.new_rows.pins() if session.base == self._script_base else Pins(), grouped(granted))
+        pins = self.new_rows.pins() if session.base == self._script_base else Pins()
+        return Pause(pins, grouped(granted), doubt="" if pins.complete else "the ids of its rows cannot be reserved")
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if monotonic() >= (deadline := self.deadline.for_rows()):

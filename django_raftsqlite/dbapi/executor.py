@@ -351,7 +351,8 @@ class Executor:
             self._node, self._readers.schema().c_functions_for(classified), self.timeout, in_schema=True
         )
         result = self._execute_in(transaction, sql, parameters, classified, writes=True)
-        transaction.defines = transaction.defines or classified.keyword in DEFINING
+        if classified.keyword in DEFINING:
+            transaction.note_schema_change(sql)
         return self._written(result, classified, transaction.inserted)
 
     def _submit(self, sql: str, parameters: Any, classified: Classified) -> Answer:

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 from ..sqlite.entry import NewIds, Parameters, Result, Statement
@@ -15,6 +16,7 @@ from .script import Step
 
 _ROWID_NAMES = frozenset({"rowid", "oid", "_rowid_"})
 _ANY_COLUMN = _ROWID_NAMES | {"*"}
+_AFTER_TABLE = frozenset({"(", "DEFAULT", "VALUES", "SELECT", "WITH"})
 _SHAPE = re.compile(
     r"INSERT (OR IGNORE )?INTO \S+ \( \) VALUES(?P<rows>[ (),]+)(?P<rest>(ON CONFLICT|RETURNING|;).*|)", re.DOTALL
 )
@@ -107,7 +109,7 @@ class NewRows:
             step, ids = rows.step, rows.step.ids[-1]
             sql = None
             if settles and (step.footprint.quick or step.footprint.pinned):
-                sql = step.statement.sql if ids.reservable and _is_automatic(step, parse) else None
+                sql = step.statement.sql if ids.reservable and _is_surely_automatic(step, parse) else None
             elif not (locked or rows.known):
                 continue
             else:
@@ -146,16 +148,36 @@ def _words(sql: str) -> frozenset[str]:
     return frozenset(folded(token.name) for token in tokens(sql))
 
 
-def _is_automatic(step: Step, parse: _Parse | None = None) -> bool:
-    """Return whether SQLite has chosen the ids of an INSERT. Mostly its list of columns is enough to tell."""
+def _is_automatic(step: Step) -> bool:
+    try:
+        return pin(step.statement, step.ids[-1]) is not None
+    except CannotPin:
+        return True
+
+
+def _is_surely_automatic(step: Step, parse: _Parse) -> bool:
+    """Return whether SQLite has certainly chosen the ids of an INSERT.
+
+    Explicit ids must not be reserved: another writer would get the next one, which the transaction may name later.
+    """
     sql, ids = step.statement.sql, step.ids[-1]
-    head = sql[: sql.find(")", 0, MAX_CACHED_LENGTH) + 1]
-    if head and _words(head).isdisjoint((folded(ids.column), "values", *_ROWID_NAMES)):
+    columns = _columns(sql) if len(sql) <= MAX_CACHED_LENGTH else _columns.__wrapped__(sql)
+    if columns is not None and columns.isdisjoint((folded(ids.column), *_ROWID_NAMES)):
         return True
     try:
         return pin(step.statement, ids, parse) is not None
     except CannotPin:
-        return True
+        return False
+
+
+@lru_cache(maxsize=256)
+def _columns(sql: str) -> frozenset[str] | None:
+    """Return the columns that an INSERT fills, or None if it does not list them."""
+    rest = dropwhile(lambda token: token.text.upper() != "INTO", tokens(sql))
+    word = next((text for token in rest if (text := token.text.upper()) in _AFTER_TABLE), "")
+    if word == "(":
+        return frozenset(folded(token.name) for token in takewhile(lambda token: token.text != ")", rest))
+    return frozenset() if word == "DEFAULT" else None
 
 
 class _Value(NamedTuple):

@@ -24,7 +24,7 @@ from ..sqlite.tables import read_base
 from ..sqlite.text import QUERIES, folded, traits
 from ..sqlite.trial.settled import RECORD_ALL_ROWS
 from . import script
-from .cooperative import CooperativeTransaction, Pause
+from .cooperative import TOO_LARGE, CooperativeTransaction, Pause
 from .script import Script, Step
 from .settling import parts
 from .settling.frozen_locks import FrozenLocks, PartSegments
@@ -77,6 +77,8 @@ class LockingTransaction(CooperativeTransaction):
         self._release_unneeded()
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        if not self._waited:
+            self._add_work(len(blocked.granted))
         self._waited = True
         super()._wait_for_row(session, blocked)
 
@@ -272,6 +274,9 @@ class ReadCommittedTransaction(LockingTransaction):
             held, _ = row_locks.for_record(row_locks.grouped(self._locks()), None)
             if any(WHOLE in keys for keys in held.values()):
                 return "a member still runs an older release"
+        return self._doubt_about_writes()
+
+    def _doubt_about_writes(self) -> str:
         steps = (step for step in self._net if not step.footprint.abridged)
         return next((step.footprint.doubt for step in steps if step.footprint.doubt), "")
 
@@ -361,10 +366,12 @@ class ReadCommittedTransaction(LockingTransaction):
         lock_check = self._publication_check(segments) if loose or segments else None
         checks = [step for step in steps if isinstance(step, SettledPart) and step.statement.parameters]
         settled = self._settled_script([*filter(None, [lock_check]), *checks], levels)
-        pins.complete = settled.repeatable
+        # A short transaction lets others pass whenever it idles, since it would lose little by a conflict.
+        doubt = TOO_LARGE if not settled.repeatable else self._doubt_about_writes() if self._work >= JOB_WORK else ""
         held = missing([*locks, *granted]) if granted else loose
         new_checks = [check for check in checks if check.statement.expect is None]
-        return Pause(pins, held, segments, 0, new_checks, partial(self._adopt, settled, levels, loose, lock_check))
+        adopt = partial(self._adopt, settled, levels, loose, lock_check)
+        return Pause(pins, held, segments, doubt, checks=new_checks, rewrite=adopt)
 
     def _record_all_rows(self, session: WriteSession) -> None:
         """Run the script again, so that its large statements get complete footprints."""

@@ -132,7 +132,7 @@ class Step:
         """Return whether a rerun of the statement gave the same outcome as the original run.
 
         The inserted rowid may differ if the application has not read it yet. The new rowid then replaces the old one.
-        A complete footprint replaces an abridged one.
+        A large statement also gets a new footprint, since its digest does not cover all of the old one.
         """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
@@ -141,7 +141,7 @@ class Step:
         if self.footprint.digest:
             if outcome.footprint is None or outcome.footprint.digest != self.footprint.digest:
                 return False
-            if self.footprint.abridged and (outcome.footprint.locks or outcome.footprint.quick):
+            if outcome.footprint.locks or outcome.footprint.quick:
                 self.footprint = outcome.footprint
             return True
         same = outcome.lastrowid is None if self.inserted is None else self.inserted.again(outcome.lastrowid)

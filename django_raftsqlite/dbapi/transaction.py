@@ -34,6 +34,7 @@ from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailabl
 from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
+from ..sqlite.service_tables import CREATES_NOTICES
 from ..sqlite.tables import read_base
 from ..sqlite.text import quoted
 from .counting import Inserted
@@ -129,7 +130,7 @@ class Transaction(ABC):
         self.committed = False
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
-        self.defines = False
+        self.defines = self._depends_on_schema_change = False
         self.defer_foreign_keys = False
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
         self._ended_session: WriteSession | None = None  # the session whose turn ended by stepping aside
@@ -192,6 +193,11 @@ class Transaction(ABC):
             raise TransactionConflict(
                 f"this transaction has already been rolled back ({why}); end it with ROLLBACK and retry it as a whole"
             ) from self.lost
+
+    def note_schema_change(self, sql: str) -> None:
+        """Record that a statement has changed the schema."""
+        self.defines = True
+        self._depends_on_schema_change |= not sql.startswith(CREATES_NOTICES)
 
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""

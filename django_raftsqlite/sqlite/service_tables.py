@@ -17,6 +17,9 @@ NAMED_BY_UNIQUE_KEY = frozenset({"raftsqlite_cache", "raftsqlite_keys"})
 IN_COMMIT_ORDER = "raftsqlite_notices"
 """The table whose new rows get their ids at COMMIT, because its readers rely on that order."""
 
+CREATES_NOTICES = f"CREATE TABLE IF NOT EXISTS {IN_COMMIT_ORDER} "
+"""The beginning of the one schema change that a transaction can repeat whatever others have done meanwhile."""
+
 EXPIRING_ROWS = {"raftsqlite_keys": "expires IS NOT NULL", "raftsqlite_cache": "true"}
 """The condition for the rows that a restore deletes, by table. Their expiry times refer to the source's log time."""
 

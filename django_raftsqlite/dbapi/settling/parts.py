@@ -90,7 +90,7 @@ def _part(steps: list[Step], freezing: FrozenLocks | None) -> SettledPart:
     footprints = [step.footprint for step in steps]
     locks = [lock for each in footprints for lock in each.locks]
     existing = _joined(names for each in footprints for names in each.existing)
-    doubt = next((each.doubt for each in footprints if each.doubt), "")
+    doubt = next((each.doubt for each in footprints if each.doubt and not each.abridged), "")
     writes = [*_writes(steps)]
     return SettledPart(
         Statement(HASH_ROWS, (pack(existing),) if existing else None, 0, 0),

@@ -137,7 +137,7 @@ class Locking:
                 self._wait_for_colliding(statement, set(locks))
         if not takes_locks:
             return result
-        if statement.expect is None or (touched.is_large and self.all_rows):
+        if statement.expect is None or touched.is_large:  # whose digest omits the unchanged rows and columns
             most_parameters = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
             result.footprint = footprint(touched, result.rowcount, self._assigned[statement.sql], most_parameters)
         else:  # The author has the footprint, and only compares its digest.

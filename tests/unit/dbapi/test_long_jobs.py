@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -28,7 +28,7 @@ from .test_chores import VISIT, BusySite
 from .test_read_committed import FIRST, MANY, SECOND
 
 ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
-NOTICES = "CREATE TABLE raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
+NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
 
 
 @pytest.fixture
@@ -110,11 +110,15 @@ def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, m
     waiter.result(scaled(5))
 
 
-def test_a_jobs_notices_neither_keep_its_turn_nor_get_ids_before_its_commit(site):
-    site.rows(NOTICES)
+@pytest.mark.parametrize("exists", [True, False], ids=["later notices", "a site's first"])
+def test_a_jobs_notices_neither_keep_its_turn_nor_get_ids_before_its_commit(site, exists):
+    if exists:
+        site.rows(NOTICES)
     notify = "INSERT INTO raftsqlite_notices (channel, payload) VALUES ('{}', '')".format
-    job = begin(site, notify("job"))
-    count = work_until_done(job, notify("job"), site.pool.submit(site.rows, notify("visitor")))
+    job = begin(site, *[NOTICES] * (not exists), notify("job"))
+    count = work_until_done(
+        job, notify("job"), site.pool.submit(site.plain.executescript, f"{NOTICES}; {notify('visitor')}")
+    )
     job.commit()
     assert site.rows("SELECT * FROM raftsqlite_notices") == [
         (1, "visitor", ""),
@@ -150,6 +154,14 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says
     job.commit()
     visit.result(scaled(5))
     assert f"could not let them pass because {why}" in caplog.text
+
+
+@pytest.mark.parametrize(("saves", "state"), [(1, State.STEPPED_ASIDE), (100, State.HAS_TURN)])
+def test_after_a_write_with_triggers_only_a_short_transaction_steps_aside_when_it_idles(site, saves, state):
+    job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
+    job.transaction.step_aside(Urgency.IF_SAFE)
+    assert job.transaction.state is state
+    job.commit()
 
 
 def test_a_job_keeps_its_turn_if_it_asks_to(site):
@@ -264,6 +276,48 @@ def test_a_job_whose_script_is_too_large_to_repeat_commits_if_it_keeps_its_turn(
     monkeypatch.setattr(pace, "WORK_FACTOR", 0)
     begin(site, MANY, f"INSERT INTO keyless VALUES ('{'x' * 50_000}')", ADD).commit()
     assert site.rows("SELECT count(*) FROM item") == [(1504,)]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO item (id, n) VALUES (1000, 1)",
+        "INSERT INTO item (id, n) VALUES (1000, 1) ON CONFLICT (id) DO UPDATE SET n = 1",
+        "INSERT OR REPLACE INTO item (id) VALUES (999 + 1)",
+        "WITH c (i) AS (SELECT 1000) INSERT INTO item (id) SELECT i FROM c",
+        "INSERT INTO item VALUES (1000, NULL, 1)",
+    ],
+)
+def test_a_visitor_does_not_get_the_id_after_one_that_the_job_has_named(site, sql):
+    """The job may name that id next, and overwrite the visitor's row."""
+    job = paused(site, sql)
+    assert site.rows(ADD) == [(4,)]
+    job.commit()
+
+
+@pytest.mark.parametrize("rows", [900, 1500])
+def test_a_lost_turn_never_makes_a_job_write_back_a_value_that_it_had_left_unchanged(site, rows):
+    site.rows(MANY)
+    site.rows("CREATE TABLE wide AS SELECT 0 AS a, 7 * (id = 5) AS b FROM item")
+    paused(site, "UPDATE wide SET a = 1 WHERE rowid = 1503")
+    job = begin(site, f"UPDATE wide SET a = a + 1, b = max(b, 5) WHERE rowid <= {rows}")
+    job.transaction.session.rollback()
+    site.rows("UPDATE wide SET b = 9 WHERE b = 7")
+    with suppress(TransactionConflict):
+        job.execute(ADD)
+        job.transaction.step_aside(Urgency.IF_SAFE)
+        job.commit()
+    assert site.rows("SELECT max(b) FROM wide") == [(9,)]
+
+
+def test_the_rows_of_a_waiting_statement_count_as_work_in_a_deadlock(site, monkeypatch):
+    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    site.rows(MANY)
+    short, job = paused(site, *["UPDATE item SET n = n + 1 WHERE id = 1500"] * 11), begin(site)
+    updating = site.start(job.execute, "UPDATE item SET n = 1")
+    with pytest.raises(TransactionConflict, match="deadlock"):
+        short.execute(FIRST)
+    updating.result(scaled(5))
 
 
 def test_an_explicit_id_waits_for_the_jobs_new_row(site):

@@ -12,6 +12,7 @@ from typing import Any
 import apsw
 import pytest
 
+from django_raftsqlite import notices
 from django_raftsqlite.sqlite import service_tables
 from django_raftsqlite.sqlite.replay.restoring import _end_keys
 
@@ -135,6 +136,7 @@ class TestTheServices:
         ours = {name for name in tables if not name.startswith(("django_", "sqlite_", "_raftsqlite_"))}
         assert all(name.startswith(service_tables.PREFIX) for name in ours)
         assert copy.execute(f"SELECT channel FROM {service_tables.IN_COMMIT_ORDER}").get == "channel"
+        assert notices._TABLE.statements[0][0].startswith(service_tables.CREATES_NOTICES)
         for table in service_tables.NAMED_BY_UNIQUE_KEY:
             assert copy.execute("SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'u'", (table,)).get == 1
 
