@@ -154,7 +154,7 @@ class DatabaseSchemaEditor(CompanionEditor):
 
     def add_constraint(self, model, constraint):
         if not InPlace(self).add_constraint(model, constraint):
-            require_fields(model, constraint)
+            require_fields(self, model, constraint)
             super().add_constraint(model, constraint)
 
     def remove_constraint(self, model, constraint):

@@ -29,10 +29,10 @@ def without_stale(model: Any, leaving: Collection[Any] = (), coming: Collection[
         vars(meta).update(before)
 
 
-def require_fields(model: Any, declaration: Any) -> None:
-    """Raise FieldDoesNotExist if a new declaration is stale from the start. A rebuild would leave it out."""
-    for name in _fields_of(declaration):
-        model._meta.get_field(name)
+def require_fields(editor: Any, model: Any, declaration: Any) -> None:
+    """Raise Django's error if a new declaration is stale from the start. A rebuild would leave it out."""
+    if not _fields_of(declaration) <= _names(model._meta.fields):
+        declaration.create_sql(model, editor)
 
 
 def _names(fields: Collection[Any]) -> set[str]:
