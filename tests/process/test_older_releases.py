@@ -19,7 +19,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
-from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_FUNCTION
+from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_COLLATION, WITH_FUNCTION
 from tests.support.archives import extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
@@ -263,6 +263,17 @@ def test_stored_inverted_indexes_serve_and_are_restored_from_the_archive(unpack,
     restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
     for commands in ([search], [restore, search]):
         assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == EXPECTED["format8"]["inverted"]
+
+
+def test_stored_orders_of_text_serve_and_are_restored_from_the_archive(unpack, monkeypatch) -> None:
+    monkeypatch.setenv("RAFTSQLITE_DEFAULT", WITH_COLLATION)
+    folder, expected = unpack("format9", "sorted_names"), EXPECTED["format9"]["sorted_names"]
+    assert [name.split()[0] for name, _, _ in expected] == ["adam", "Émile", "Vance", "van", "Zoe", "Ωmega"]
+    read = ["shell", "-c", "import json; from tests.fixtures.people import read; print(json.dumps(read()))"]
+    last = max(parse_name(path.name) for path in folder.rglob("*.entries.gz")).last
+    restore = ["raft", "restore", "--storage", "backups", "--to-index", str(last), "--yes"]
+    for commands in ([read], [restore, read]):
+        assert json.loads(run_site(PRESENT, folder, commands, [])[-1]) == expected
 
 
 def test_a_leader_that_knows_no_digests_keeps_the_segments_that_have_some(unpack: Callable[[str, str], Path]) -> None:
