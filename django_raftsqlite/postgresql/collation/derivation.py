@@ -73,7 +73,7 @@ def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[in
     if isinstance(node, Collated) or _has_own_collation(node):
         yield _APPLIED, BINARY
     elif isinstance(node, Collate):
-        yield _EXPLICIT, named(node.collation)
+        yield _EXPLICIT, named(vars(node)["collation"])
     elif isinstance(node, Col):
         if declared := getattr(types.column_field(node.target), "db_collation", None):
             yield _DECLARED, named(declared)
@@ -82,7 +82,7 @@ def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[in
     elif passed := _passed_on(node):
         for each in passed:
             yield from _reasons(each, connection, is_whole=is_whole)
-    elif sources := getattr(node, "get_source_expressions", list)():
+    elif hasattr(node, "get_source_expressions") and (sources := node.get_source_expressions()):
         yield _DEFAULT, "default"
         for each in filter(is_text, getattr(node, "source_expressions", sources)):
             yield from _reasons(each, connection, is_whole=False)

@@ -68,7 +68,7 @@ class SortingByKeys:
         """Tell SQLite that a fixed text has a fixed key, and return the rest of the order."""
         equalities = list(filter(self._is_equality, conditions_of(self.where, AND)))
         if needed := [each for each in equalities if _precedes(each.lhs, compared)]:
-            terms = (Rewritten(each, by_keys, models.BooleanField()) for each in needed)
+            terms: list[Any] = [Rewritten(each, by_keys, models.BooleanField()) for each in needed]
             self.where = WhereNode([*conditions_of(self.where, AND), *terms])
         fixed = [each.lhs for each in equalities if isinstance(each.rhs, str)]
         order_by = [(term, sql) for term, sql in order_by if _sorted_by(term) not in fixed]
