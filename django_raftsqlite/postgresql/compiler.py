@@ -286,7 +286,7 @@ class _Writing(Translating):
         write = super().compile
         if node is not self.query.where:
             return write(node)
-        select = f"SELECT 1 FROM {self.quote_name_unless_alias(self.query.base_table)} WHERE "
+        select = f"SELECT 1 FROM {self.connection.ops.quote_name(self.query.get_meta().db_table)} WHERE "
         return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
 
     def _executed(self, method: str, *args: Any, **kwargs: Any) -> Any:

@@ -25,7 +25,7 @@ from .cases import EQUAL, FAILURE, Case, Outcome, Runner
 from .databases import Answer, Databases, as_default
 
 SEEDS_PER_SHOP = 200
-FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 15_000, 1000
+FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 25_000, 1000
 MOST_JOINED_ROWS, TOO_LARGE = 500_000, "not run, since its joins may have too many rows"
 STEPS_PER_CALL = 50
 """The fewest of SQLite's steps that take as long as a call of Python. Quick expressions trade calls for steps."""

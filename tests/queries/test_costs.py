@@ -10,6 +10,7 @@ from django.db import transaction
 from django_raftsqlite.postgresql import choosing
 from tests.support.seeds import choose_seed
 
+from . import costs
 from .cases import EQUAL, FAILURE, Case
 from .costs import SEEDS_PER_SHOP, CostRunner, Meter
 from .databases import as_default, running_databases
@@ -23,6 +24,12 @@ WITHOUT_STATISTICS = STATISTICS.index("missing") * SEEDS_PER_SHOP
 def runner() -> Iterator[CostRunner]:
     with (meter := Meter()).counting_calls(), running_databases() as databases:
         yield CostRunner(databases, meter)
+
+
+@pytest.fixture
+def _one_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow only the spare steps of a query with one shortcut."""
+    monkeypatch.setattr(costs, "SPARE_STEPS", 15_000)
 
 
 def case_of(code: str) -> Case:
@@ -45,11 +52,13 @@ MISPLANNED = [
 
 
 @pytest.mark.parametrize("code", [*MISPLANNED, "Buyer.objects.exclude(purchases__paid=True).update(city=1)"])
+@pytest.mark.usefixtures("_one_trial")
 def test_a_shortcut_that_would_spoil_the_plan_is_left_out(runner: CostRunner, code: str) -> None:
     assert (outcome := runner.run(case_of(code))).kind == EQUAL, runner.describe(outcome)
 
 
 @pytest.mark.parametrize("code", MISPLANNED)
+@pytest.mark.usefixtures("_one_trial")
 def test_the_comparison_notices_a_spoiled_plan(
     runner: CostRunner, code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -57,6 +66,7 @@ def test_the_comparison_notices_a_spoiled_plan(
     assert runner.run(case_of(code)).kind == FAILURE
 
 
+@pytest.mark.usefixtures("_one_trial")
 def test_rows_that_are_not_committed_yet_spoil_no_plan(runner: CostRunner) -> None:
     runner.load(WITHOUT_STATISTICS // SEEDS_PER_SHOP)
     with as_default(runner.databases.here):
