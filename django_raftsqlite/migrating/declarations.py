@@ -45,5 +45,5 @@ def _fields_of(declaration: Any) -> set[str]:
     )
     found = {name.removeprefix("-") for name in (*fields, *include)}
     for expression in (*expressions, getattr(declaration, "condition", None)):
-        found |= {path[0] for path in Model._get_expr_references(expression)}  # type: ignore[attr-defined]
+        found |= {path[0] for path in Model._get_expr_references(expression)}  # type: ignore[operator]
     return found - {"pk"}

@@ -150,7 +150,7 @@ def _no_rows() -> str:
     """Return the query that stands for a skipped one. ``raw()`` demands the columns of its model's primary key."""
     owners = (frame.f_locals.get("self") for frame in _callers())
     raw = next((each.queryset for each in owners if type(each) is RawModelIterable), None)
-    columns = [field.column for field in raw.model._meta.pk_fields] if raw is not None else ["skipped"]
+    columns = [str(field.column) for field in raw.model._meta.pk_fields] if raw is not None else ["skipped"]
     return f"SELECT {', '.join(f'NULL AS {quoted(column)}' for column in columns)} WHERE 0"
 
 

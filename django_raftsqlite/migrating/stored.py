@@ -127,7 +127,7 @@ def written_columns(clauses: Sequence[Clause]) -> list[str]:
 
 def after_renaming(editor: Any, table: Table, renamed: Mapping[str, str]) -> Table:
     """Return the table as it would be with other names for columns. Only SQLite can tell which words mean those."""
-    texts = [each.sql for each in (*table.parts, *(each for each in table.clauses if each.kind != "COLUMN"))]
+    texts = [part.sql for part in table.parts] + [each.sql for each in table.clauses if each.kind != "COLUMN"]
     renamed = {old: new for old, new in renamed.items() if folded(old) in table.columns}
     if not any(folded(old) in names(text) for old in renamed for text in texts):
         return table

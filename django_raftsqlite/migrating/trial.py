@@ -16,7 +16,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.management import call_command
 from django.db import InterfaceError, connections, router
-from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
 from ..configuration import TEST
@@ -212,7 +212,8 @@ def _migrate(connection: Any, failures: list[str]) -> bool:
         why = "perhaps because of the failure above" if failures else "and the option cannot help"
         failures.append(f"{what} fails, {why}: {type(error).__name__}: {error}")
         if migrations and len(failures) < MAX_FAILURES:
-            MigrationExecutor(connection).record_migration(migrations[0])  # type: ignore[attr-defined]
+            for app, name in (*migrations[0].replaces, (migrations[0].app_label, migrations[0].name)):
+                MigrationRecorder(connection).record_applied(app, name)
             return False
         if migrations:
             failures.append("The later migrations were not tried.")
@@ -226,7 +227,7 @@ def _mismatches(connection: Any, *, has_skipped: bool) -> Iterator[str]:
         if not meta.can_migrate(connection) or not router.allow_migrate_model(connection.alias, model):
             continue
         stored = dict(connection.schema_editor().look_up(_COLUMNS, table))
-        declared = {each.column.lower() for each in meta.local_concrete_fields if each.db_type(connection)}
+        declared = {str(each.column).lower() for each in meta.local_concrete_fields if each.db_type(connection)}
         if has_skipped and (lacking := ", ".join(sorted(declared - stored.keys()))):
             what = f"the column {lacking} of" if stored else "the table"
             yield f"After the migrations, {what} {table} is missing. Create it in a new migration."

@@ -68,7 +68,7 @@ class Undeclared:
         users = needing(editor, table, _column(removed)) if removed else nothing
         gone: list[Clause | Part] = [*filter(self._keeps, users.clauses), *users.parts]
         kept = self._kept(table, altered, gone) if editor.keeps_undeclared else nothing
-        staying = {_label(each) for each in (*kept.clauses, *kept.parts)}
+        staying = {*map(_label, kept.clauses), *map(_label, kept.parts)}
         lost = [each for each in self._labels(table) if each not in {*staying, *map(_label, gone)}]
         filled = [name for kind, name in lost if kind == "column" and _has_values(editor, self._table, name)]
         for name in filled:
