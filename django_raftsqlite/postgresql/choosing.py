@@ -187,6 +187,6 @@ class _Judge:
         table = quoted(self._query.alias_map[self._scanned].table_name.strip('"'))
         numbers_all = self._query.distinct_fields and not self._query.where
         with suppress(apsw.Error):
-            ((rows,),) = self._reader.execute(f"SELECT count(*) FROM {table}").fetchall()
-            return int(rows) * (_STEPS_TO_NUMBER_A_ROW if numbers_all else 1)
+            rows: int = self._reader.execute(f"SELECT count(*) FROM {table}").get
+            return rows * (_STEPS_TO_NUMBER_A_ROW if numbers_all else 1)
         return 0
