@@ -27,8 +27,11 @@ from .databases import Answer, Databases, as_default
 SEEDS_PER_SHOP = 200
 FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 25_000, 1000
 MOST_JOINED_ROWS, TOO_LARGE = 500_000, "not run, since its joins may have too many rows"
-STEPS_PER_CALL = 50
-"""The fewest of SQLite's steps that take as long as a call of Python. Quick expressions trade calls for steps."""
+STEPS_PER_CALL, STEPS_PER_VECTOR = 50, 1000
+"""The fewest of SQLite's steps that take as long as a call of Python, and as one that makes a search vector.
+
+Quick expressions and lists of candidates trade calls for steps.
+"""
 
 
 @dataclass
@@ -37,9 +40,11 @@ class Work:
 
     steps: int = 0
     calls: int = 0
+    vectors: int = 0
 
     def is_bounded_by(self, plain: Work) -> bool:
         spared = STEPS_PER_CALL * max(plain.calls - self.calls, 0)
+        spared += STEPS_PER_VECTOR * max(plain.vectors - self.vectors, 0)
         has_few_steps = self.steps <= FACTOR * (plain.steps + spared) + SPARE_STEPS
         return has_few_steps and self.calls <= FACTOR * plain.calls + SPARE_CALLS
 
@@ -55,7 +60,7 @@ class Meter:
         scalar, window = FunctionRegistry.create_function, FunctionRegistry.create_window_function
 
         def create_function(registry: Any, name: str, count: int, function: Any, **options: Any) -> None:
-            scalar(registry, name, count, function and self._counted(function), **options)
+            scalar(registry, name, count, function and self._counted(function, "tsvector" in name), **options)
 
         def create_window_function(registry: Any, name: str, count: int, maker: Any) -> None:
             def make() -> Any:
@@ -69,10 +74,11 @@ class Meter:
         ):
             yield
 
-    def _counted(self, function: Any) -> Any:
+    def _counted(self, function: Any, makes_vector: bool = False) -> Any:
         @wraps(function)
         def counted(*arguments: Any) -> Any:
             self._work.calls += 1
+            self._work.vectors += makes_vector
             return function(*arguments)
 
         return counted
