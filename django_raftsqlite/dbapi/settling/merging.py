@@ -9,8 +9,8 @@ from itertools import chain, groupby
 from ...sqlite.entry import Pinned, Result, SQLiteValue, Statement, result_digest
 from ...sqlite.sql.table_keys import values_clause
 
-MAX_ROWS = 100
-MAX_PARAMETERS = 2000
+MAX_ROWS = 500
+MAX_PARAMETERS = 4000
 """The size of a merged statement. With a short text that recurs, SQLite prepares the statement only once."""
 
 

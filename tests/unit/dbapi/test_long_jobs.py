@@ -208,7 +208,7 @@ def test_a_run_of_one_shape_is_committed_as_a_few_statements_in_any_order_of_its
     job.executemany(sql, [(4 + n * 7 % 300,) for n in range(300)])
     seen = job.execute("SELECT * FROM item").fetchall()
     job.commit()
-    assert len(commits[-1]) <= 3
+    assert len(commits[-1]) == 1
     assert site.rows("SELECT * FROM item") == seen
 
 
