@@ -40,7 +40,7 @@ class InvertedIndexEditor(DatabaseSchemaEditor):
             indexes = catalog.stored(self.look_up, strip_quotes(model._meta.db_table))
             intact = [index.definition for index in indexes if index.is_intact(self.look_up)]
             self._unchanged = [definition for definition in intact if _is_copied(self.look_up, definition)]
-        super().delete_model(model, handle_autom2m)  # type: ignore[call-arg]
+        super().delete_model(model, handle_autom2m)
 
     def update_derived_indexes(self) -> None:
         """Follow the changes that this editor has made."""
