@@ -114,9 +114,16 @@ def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("key", [models.IntegerField, models.TextField])
 def test_an_index_never_changes_an_answer(node: Gateway, key: Any, tmp_path: Path, monkeypatch: Any) -> None:
-    seen = run_history(key, tmp_path, monkeypatch).seen
+    history, paths = (
+        run_history(key, tmp_path, monkeypatch),
+        {"transact", "migrated", "restored", "given up", "rebuilding"},
+    )
+    seen = history.seen
+    for _ in range(5 * STEPS):  # a short history may have missed a rare path
+        if not paths <= set(+seen):
+            history.step()
     assert min(seen["narrowed"], seen["found"]) > STEPS
-    assert set(+seen) >= {"transact", "migrated", "restored", "given up", "rebuilding"}
+    assert set(+seen) >= paths
 
 
 MUTATIONS = {
