@@ -72,7 +72,7 @@ def of_tracing(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
             f"OpenTelemetry's instrumentor for {used[0]} does not see this backend's queries.",
             hint="Add these lines to your settings (docs/metrics.md#traces):\n"
             "    from django_raftsqlite import dbapi\n"
-            "    from opentelemetry.instrumentation.dbapi import trace_integration\n"
+            "    from opentelemetry.instrumentation.dbapi import trace_integration\n\n"
             '    trace_integration(dbapi, "connect", "sqlite")',
             id="raftsqlite.W070",
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -38,17 +39,29 @@ FOUND_BY = {
 """A seed that fails without each protection."""
 
 
-def test_busy_transactions_give_the_same_and_the_comparison_notices_a_missing_protection(tmp_path: Path) -> None:
-    first = choose_seed()
+@pytest.fixture
+def busy(tmp_path: Path) -> Iterator[tuple[Cluster, Postgresql]]:
     with ExitStack() as stack:
         postgresql = Postgresql(stack)
         cluster = Cluster(stack, tmp_path, isolation_level="read committed")
         cluster.busy = postgresql.busy = True
-        for seed in [*range(first, first + 5), *FOUND_BY.values()]:
-            compare(run_busy_schedule(cluster, seed), postgresql, seed)
-        for fault, seed in FOUND_BY.items():
-            with pytest.raises(AssertionError, match=f"seed {seed}:"):
-                compare(run_busy_schedule(cluster, seed, fault), postgresql, seed)
+        yield cluster, postgresql
+
+
+def test_busy_transactions_give_the_answers_waits_and_rows_of_postgresql(busy) -> None:
+    (cluster, postgresql), first = busy, choose_seed()
+    for seed in range(first, first + 5):
+        compare(run_busy_schedule(cluster, seed), postgresql, seed)
+
+
+@pytest.mark.soak  # to reject a trace, the comparison tries all documented differences and races
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(("fault", "seed"), FOUND_BY.items())
+def test_the_comparison_of_busy_transactions_notices_a_missing_protection(busy, fault: str, seed: int) -> None:
+    cluster, postgresql = busy
+    compare(run_busy_schedule(cluster, seed), postgresql, seed)
+    with pytest.raises(AssertionError, match=f"seed {seed}:"):
+        compare(run_busy_schedule(cluster, seed, fault), postgresql, seed)
 
 
 @pytest.mark.parametrize("imitation", Imitation)

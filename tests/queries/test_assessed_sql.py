@@ -20,7 +20,7 @@ from .databases import rolled_back
 KEY = "12345678-1234-1234-1234-123456789abc"
 
 
-class Sale(models.Model):
+class AssessedSale(models.Model):
     name = models.TextField()
     paid = models.BooleanField()
     day = models.DateField()
@@ -98,7 +98,7 @@ FINE = [
 def run(sql):
     with rolled_back(), connection.cursor() as cursor:
         for name, rank in (("Zoe", None), ("Émile", 1)):
-            Sale.objects.create(
+            AssessedSale.objects.create(
                 name=name, paid=not rank, day=date(2020, 1, 2), price=Decimal(10), rank=rank, key=UUID(KEY)
             )
         cursor.execute(sql)
@@ -114,19 +114,19 @@ def judge(databases):
 @pytest.mark.parametrize(("sql", "advice", "instead"), REFUSED + MISREAD)
 def test_a_finding_is_true_and_its_advice_cures_it(databases, judge, sql, advice, instead):
     (verdict,) = judge(sql)
-    expected, seen = databases.answers(lambda: run(sql), Sale)
+    expected, seen = databases.answers(lambda: run(sql), AssessedSale)
     assert expected.error is None
     assert seen != expected
     assert verdict.refused == (seen.error is not None)
     assert advice in " ".join(verdict.advice)
     if instead:
         assert judge(instead) == []
-        assert databases.answers(lambda: run(instead), Sale)[1] == expected
+        assert databases.answers(lambda: run(instead), AssessedSale)[1] == expected
 
 
 @pytest.mark.parametrize("sql", FINE)
 def test_sql_that_works_alike_is_no_finding(databases, judge, sql):
-    assert databases.same(lambda: run(sql), Sale).error is None
+    assert databases.same(lambda: run(sql), AssessedSale).error is None
     assert judge(sql) == []
 
 
