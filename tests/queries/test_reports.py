@@ -204,7 +204,7 @@ def test_a_rewritten_query_may_lock_rows(databases: Databases) -> None:
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Africa/Casablanca"])
 def test_a_profiler_can_format_the_sql_of_twelve_monthly_sums(databases: Databases, zone: str) -> None:
-    with as_default(databases.here), timezone.override(zone), CaptureQueriesContext(connection) as queries:
+    with as_default(databases.here), timezone.override(zone), CaptureQueriesContext(databases.here) as queries:
         Sale.objects.aggregate(**{f"m{n}": Sum("price", filter=Q(at__month=n)) for n in range(1, 13)})
     assert sqlparse.format(queries[0]["sql"], reindent=True).count("FILTER") == 12
 
