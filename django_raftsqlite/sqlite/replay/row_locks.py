@@ -265,7 +265,7 @@ def deadlock(holders: Holders, transaction: str) -> list[str]:
     The victim has done the least work, and of several such, it was the last to join. A transaction also waits while
     its thread is waiting in another transaction.
     """
-    waits = {name: waits_for(holders, name) for name in holders}
+    waits = {name: _obstacles(holders, name) for name in holders}
     threads = {name: (each.node, each.process, each.thread_id) for name, each in holders.items()}
     waiting = {threads[name]: [name] for name in holders if waits[name]}
     rank = {name: (each.work, -each.since) for name, each in holders.items()}
@@ -278,6 +278,15 @@ def deadlock(holders: Holders, transaction: str) -> list[str]:
                 visited.add(name)
                 paths.append([*path, name])
     return []
+
+
+def _obstacles(holders: Holders, transaction: str) -> list[str]:
+    """Return the holders of an awaited lock, or else those ahead in its queue.
+
+    Those wait for the same holders, so ending one of them would not end a deadlock.
+    """
+    others, wanted = waits_for(holders, transaction), holders[transaction].wanted
+    return [name for name in others if wanted is not None and holders[name].holds(wanted)] or others
 
 
 def describe(holders: Holders, transaction: str) -> str:

@@ -370,6 +370,17 @@ def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch,
     job.commit()
 
 
+def test_a_transaction_that_only_queues_for_a_row_of_a_deadlock_is_not_its_victim(site, monkeypatch):
+    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    job, smaller = paused(site, FIRST, *[ADD] * 40), paused(site, SECOND, *[ADD] * 20)
+    bystander = site.start(begin(site).execute, FIRST)
+    waits = [site.start(each.execute, sql) for each, sql in ((smaller, FIRST), (job, SECOND))]
+    assert "deadlock detected" in str(waits[0].exception(scaled(5)))
+    waits[1].result(scaled(5))
+    job.commit()
+    bystander.result(scaled(5))
+
+
 def test_until_all_members_know_segments_records_keep_their_old_form_and_a_large_job_its_turn(site, monkeypatch):
     monkeypatch.setattr(cooperative, "read_protocol", lambda _: 7)
     job = paused(site, *[ADD] * 20)
