@@ -73,8 +73,14 @@ class LockingTransaction(CooperativeTransaction):
                 self._release_unneeded()
 
     def rollback_to(self, name: str) -> None:
+        may_free_locks = self._may_free_locks(self._net[self._savepoints[self._place(name)].mark :])
         super().rollback_to(name)
-        self._release_unneeded()
+        if may_free_locks:
+            self._release_unneeded()
+
+    def _may_free_locks(self, undone: Sequence[Step]) -> bool:  # noqa: ARG002
+        """Return whether the published locks may include some that only these steps need."""
+        return True
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if not self._waited:
@@ -298,13 +304,8 @@ class ReadCommittedTransaction(LockingTransaction):
             self._pace.abridged(monotonic() - began)
         return result
 
-    def rollback_to(self, name: str) -> None:
-        is_published = any(
-            isinstance(step, SettledPart) for step in self._net[self._savepoints[self._place(name)].mark :]
-        )
-        CooperativeTransaction.rollback_to(self, name)
-        if is_published:
-            self._release_unneeded()
+    def _may_free_locks(self, undone: Sequence[Step]) -> bool:
+        return any(isinstance(step, SettledPart) for step in undone)
 
     def _release_unneeded(self) -> None:
         if not self._is_large:

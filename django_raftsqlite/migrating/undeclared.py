@@ -14,7 +14,7 @@ from typing import Any
 from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.text import folded, located_tokens, names, outer_tokens, quoted, tokens, without_comments
+from ..sqlite.text import folded, located_tokens, names, outer_tokens, quoted, tokens, traits, without_comments
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .reporting import inform, warn, warn_of_drop
 from .stored import (
@@ -250,6 +250,8 @@ def _replacing_column(editor: Any, table: str, column: str) -> Iterator[None]:
 
 def replacing_kept(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) -> Any:
     """Wrap a migration's statement, so that it replaces a kept index, trigger or empty column of the same name."""
+    if traits(str(sql)).dml:
+        return execute(sql, *others)
     words = list(islice(tokens(str(sql)), 9))
     head = " ".join(token.text for token in words)
     if found := re.match(r"(?i)CREATE (?:UNIQUE )?(INDEX|TRIGGER) (?:IF NOT EXISTS )?(?:main \. )?(.+)", head):

@@ -17,16 +17,16 @@ class FrozenLocks:
     """An index of the frozen parts' locks. The thread that holds the Connection's lock owns it."""
 
     def __init__(self) -> None:
-        self._parts: list[PartSegments] = []
+        self._count = 0  # of the parts
         self._modes: dict[str, dict[int, int]] = {}
         self._rows: Counter[str] = Counter()
 
     def follow(self, parts: Sequence[PartSegments]) -> None:
         """Make the index that of these parts. They differ after a ROLLBACK TO, and after a pause has failed."""
-        if len(parts) != len(self._parts):
-            self._parts, self._modes, self._rows = [], {}, Counter()
+        if len(parts) != self._count:
+            self._count, self._modes, self._rows = 0, {}, Counter()
             for part in parts:
-                self._add(part, {table: segment.decoded() for table, segment in part.items()})
+                self._add({table: segment.decoded() for table, segment in part.items()})
 
     def mode_of(self, table: str, key: int) -> int:
         """Return the mode in which a key is held, by itself or with its table."""
@@ -48,11 +48,11 @@ class FrozenLocks:
         """Add the locks of another part, and return its segments."""
         held = self.missing(locks)
         part = {table: Segment.of(keys) for table, keys in held.items()}
-        self._add(part, held)
+        self._add(held)
         return part
 
-    def _add(self, part: PartSegments, held: Held) -> None:
-        self._parts.append(part)
+    def _add(self, held: Held) -> None:
+        self._count += 1
         for table, keys in held.items():
             known = self._modes.setdefault(table, {})
             self._rows[table] += _new_rows(known, keys)

@@ -13,6 +13,8 @@ WAIT_SECONDS = 0.1
 """The time for which writers wait at least. Most transactions end sooner, and never step aside while busy."""
 WORK_FACTOR = 2
 """How many times as long as its last pause and return took a transaction works before the next."""
+DOUBLED_WORK_SECONDS = 0.8
+"""Up to this time, it works twice as long as that, so that cheap pauses take a smaller share of its time."""
 QUIET_SECONDS = 0.02
 """The time without a log entry after which the writers who have passed seem to be done."""
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
@@ -44,7 +46,8 @@ class Pace:
     @property
     def has_worked(self) -> bool:
         """Whether the transaction has worked long enough to pay for another pause."""
-        return monotonic() - self._works_since >= WAIT_SECONDS + WORK_FACTOR * self._cost
+        work = WORK_FACTOR * self._cost
+        return monotonic() - self._works_since >= WAIT_SECONDS + max(work, min(2 * work, DOUBLED_WORK_SECONDS))
 
     def answered(self, *, awaited: bool) -> None:
         """Record whether the host's answer to a statement says that writers wait."""
