@@ -105,9 +105,9 @@ package: $(WITH)package  ## Wheel and sdist into dist/, checked; the wheel is in
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m tests.package dist
 
-bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it; DQLITE=1 adds dqlite.
+bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it; DQLITE=1 adds dqlite, and WHEEL=file a release.
 	$(if $(DQLITE),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
-	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
+	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
 
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm

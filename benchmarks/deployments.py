@@ -41,6 +41,8 @@ OPTIONS: dict[str, dict[str, str]] = {
 """The contenders that use this backend, with their options."""
 LARGE = ", large"
 """A name with this ending has ten times the products and customers, and a million orders."""
+RELEASED = ", released"
+"""A name with this ending imports the backend from the folder ``released``, beside the deployments' folders."""
 GUNICORN = ("gunicorn", "django.core.wsgi:get_wsgi_application()", "--workers=2", "--threads=8")
 HOSTS = range(3)
 
@@ -73,7 +75,7 @@ class Deployment:
     def __init__(self, name: str, parent: Path, network: Network) -> None:
         self.name = name
         self._network = network
-        self._options = OPTIONS.get(name.removesuffix(LARGE))
+        self._options = OPTIONS.get(name.removesuffix(LARGE).removesuffix(RELEASED))
         self._stack = ExitStack()
         self.folder = Path(tempfile.mkdtemp(dir=parent))
         sockets = self._stack.enter_context(tempfile.TemporaryDirectory())  # A socket's path must be short.
@@ -83,7 +85,7 @@ class Deployment:
         self._peers = [f"{host}:{port}" for host in network.hosts]
         self._environment = {
             **os.environ,
-            "PYTHONPATH": str(ROOT),
+            "PYTHONPATH": f"{parent}/released:{ROOT}" if name.endswith(RELEASED) else str(ROOT),
             "DJANGO_SETTINGS_MODULE": "benchmarks.shop.settings",
             "SHOP_SCALE": "10" if name.endswith(LARGE) else "1",
         }

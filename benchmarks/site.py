@@ -15,6 +15,7 @@ import signal
 import sys
 import tempfile
 import time
+import zipfile
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -27,7 +28,7 @@ from tests.process.namespaces import NotAllowed
 
 from . import dqlite, site_results
 from .chart import draw
-from .deployments import DQLITE, LARGE, OPTIONS, POSTGRESQL, Deployment
+from .deployments import DQLITE, LARGE, OPTIONS, POSTGRESQL, RELEASED, Deployment
 from .machine import describe
 from .network import Network
 from .results import Verdict
@@ -56,6 +57,9 @@ def main() -> int:
     try:
         folder.chmod(0o755)  # PostgreSQL runs as another user
         console.print(describe(folder))
+        if options.wheel:
+            with zipfile.ZipFile(options.wheel) as wheel:
+                wheel.extractall(folder / "released")
         with closing(Network()) as network:
             results: Results = {}
             for mixes, names in RACES.items():
@@ -93,6 +97,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--idle", type=float, default=10.0, metavar="SECONDS", help="of an idle machine (10), or 0")
     parser.add_argument("--dqlite", action="store_true", help="add dqlite to the usual contenders")
     parser.add_argument("--large", action="store_true", help="each also with ten times the rows")
+    parser.add_argument("--wheel", type=Path, help="each of ours also with this release, as in tests/fixtures")
     parser.add_argument("--chart", type=Path, metavar="FILE", help="draw the rates into this SVG file")
     parser.add_argument("--strict", action="store_true", help="exit with 1 if a target was missed")
     parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
@@ -122,7 +127,8 @@ def race(
     names: Sequence[str],
 ) -> Results:
     """Measure every contender in every round of every case, in turn."""
-    names = [name + size for name in names for size in (("", LARGE) if options.large else ("",))]
+    endings = ["", *[LARGE] * options.large, *[RELEASED] * bool(options.wheel)]
+    names = [name + ending for name in names for ending in endings if ending != RELEASED or name in OPTIONS]
     results: Results = {case: {name: [] for name in names} for case in cases}
     network.set_round_trip(0)
     with ExitStack() as stack:

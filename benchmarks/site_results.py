@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rich.table import Table
 
-from .deployments import LARGE, OPTIONS, POSTGRESQL, Round
+from .deployments import LARGE, OPTIONS, POSTGRESQL, RELEASED, Round
 from .results import Verdict
 from .visitors import MIXES
 
@@ -95,14 +95,16 @@ TARGETS = (
     Target(Case("locked", 0.5), "read-committed", 1.35, "locked"),
 )
 WHEN_LARGE = 0.9
+OF_RELEASE = 0.95
 
 
 def judge(results: Results) -> list[Verdict]:
     """Check each target for which both contenders were measured."""
     large = [Target(case, name + LARGE, WHEN_LARGE, rival=name) for case in results for name in OPTIONS]
+    kept = [Target(case, name, OF_RELEASE, rival=name + RELEASED) for case in results for name in OPTIONS]
     return [
         target.check(results)
-        for target in (*TARGETS, *large)
+        for target in (*TARGETS, *large, *kept)
         if {target.name, target.rival} <= set(results.get(target.case, ()))
     ]
 
