@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 VERIFIED = 20.0
 HEALED = 40.0
+QUIET, QUIET_WITHIN = 65.0, 600.0
+"""The length of a silence that no periodic work would leave, and the time within which it must end."""
 CLOCKS_MEET = 2.0
 CLOCKS_APART = 250
 """The limit, in milliseconds, on the difference between the log times of two hosts.
@@ -88,6 +90,18 @@ class Aftermath:
             simulation.wait(self._archived, 10 * HEALED, "all that was committed is archived")
             simulation.settling = True
             simulation.storage.check()
+        if simulation.scenario.rests:
+            self.come_to_rest()
+
+    def come_to_rest(self) -> None:
+        """Check that an idle cluster stops writing to its disks, and stops calling the storage."""
+        simulation = self._simulation
+        places = [simulation.storage, *(machine.disk for machine in simulation.there)]
+
+        def is_quiet() -> bool:
+            return simulation.world.now - max(place.used_at for place in places) > QUIET
+
+        simulation.wait(is_quiet, QUIET_WITHIN, "all background work has ended")
 
     def return_after_snapshots(self) -> None:
         """Let a follower miss some writes and `raft snapshot` on all others. It must catch up without a new write."""

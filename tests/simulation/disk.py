@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from django_raftsqlite.node.start.clock_file import NAME as CLOCK_FILE
+
 from .world import Process, World
 
 VFS_NAME = "simulated"
@@ -58,6 +60,7 @@ class Disk:
         self.was_crowded = False
         self.cramped = False  # If set, only the WAL of the database cannot grow.
         self.failures = 0
+        self.used_at = 0.0  # the time of the last write or sync
         self._unsynced: dict[int, list[_Change]] = {}  # Keyed by inode, because a path may get another file.
         self._unnamed: dict[int, Path] = {}  # New files whose folder has not been synced yet.
         folder.mkdir()
@@ -151,10 +154,13 @@ class Disk:
 
     def remember(self, inode: int, change: _Change) -> None:
         """Record a change that a power failure may lose until the next sync."""
+        self.used_at = self.world.now
         self._unsynced.setdefault(inode, []).append(change)
 
     def synced(self, path: str, inode: int) -> None:
         self.check(path)
+        if not Path(path).is_dir() and CLOCK_FILE not in path:  # which is renewed for as long as the node runs
+            self.used_at = self.world.now
         self._unsynced.pop(inode, None)
 
     def made(self, path: str, inode: int) -> None:

@@ -41,6 +41,7 @@ class Scenario:
     - ``bulky``: clients insert and delete rows that are large enough to fill a crowded disk.
     - ``unequal_disks``: crowded disks differ in their free space.
     - ``idle_snapshots``: in the end, a member returns to an idle cluster whose logs were truncated meanwhile.
+    - ``rests``: in the end, all background work must come to an end.
     - ``shop``: most transactions lock shared rows, at both isolation levels.
     - ``leases``: every process also reads at the level "current", and clock rates differ as much as that allows.
     """
@@ -81,6 +82,7 @@ class Scenario:
     bulky: bool = False
     unequal_disks: bool = False
     idle_snapshots: bool = False
+    rests: bool = False
     shop: bool = False
     leases: bool = False
 
@@ -257,6 +259,7 @@ def make(
         bulky=bulky,
         unequal_disks=bulky and disks.random() < 0.5,
         idle_snapshots=random.Random(f"snapshots {seed}").random() < 0.15,
+        rests=random.Random(f"rests {seed}").random() < 0.15,
         fixed_lease_timeout=random.Random(f"lease {seed}").random() < 0.3,
         locks=random.Random(f"locks {seed}").random() < 0.15,
         holds_cache=random.Random(f"cache {seed}").random() < 0.15,

@@ -54,6 +54,7 @@ class Storage:
         self._writes: dict[str, Write] = {}
         self.files: dict[str, bytes] = {}
         self.down = False
+        self.used_at = 0.0
         self.gaps: set[int] = set()
         self._gaps_on_crowded_disks: set[int] = set()
 
@@ -104,6 +105,7 @@ class Storage:
         return "" if process is None else process.name
 
     def _call(self) -> None:
+        self.used_at = self._world.now
         if self._simulation.settling:
             return
         self._world.sleep(self._random.expovariate(1 / self._slow))
