@@ -30,6 +30,14 @@ _ORPHANS = " UNION ".join(
     f"SELECT 1 FROM oracle_{table} WHERE product_id > 0 AND product_id NOT IN (SELECT id FROM oracle_product)"
     for table in ("order", "voucher", "product_tags")
 )
+_LOCKED_PARENT = """
+SELECT product_id FROM (
+    SELECT xmin, cmin, product_id FROM oracle_order UNION ALL SELECT xmin, cmin, product_id FROM oracle_voucher
+    UNION ALL SELECT xmin, cmin, product_id FROM oracle_product_tags
+) AS child (writer, command, product_id)
+WHERE pg_xact_status(writer::text::xid8) = 'in progress' AND product_id IN (SELECT id FROM oracle_product)
+AND product_id NOT IN (SELECT id FROM oracle_product FOR KEY SHARE SKIP LOCKED) ORDER BY command::text::int LIMIT 1
+"""
 
 
 class Imitation(Enum):
@@ -37,9 +45,11 @@ class Imitation(Enum):
 
     RUNS_ANEW = "The whole statement runs again."
     FREES_UNMATCHED = "frees a row that no longer matches"
+    LOSES_ITS_PLACE = "it loses its place in the first row's queue"
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
+    PARENTS_STAY_FREE = "waits for one parent row does not lock the others"
     KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
     SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
 
@@ -154,6 +164,8 @@ class Client:
         self._pause("COMMIT")
         if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and connection.connection.execute(_ORPHANS).fetchall():
             raise IntegrityError("foreign key")
+        if Imitation.PARENTS_STAY_FREE in self._imitations:
+            _await_parents()
         commit()
 
     def _execute_and_step_aside(self, *arguments: Any) -> Any:
@@ -217,6 +229,28 @@ class Client:
         self._take_messages()
         answers, self._answers = self._answers, []
         return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
+
+
+def _await_parents() -> None:
+    """Wait for one locked parent at a time, without keeping any, until the foreign keys can be checked at once."""
+
+    def undone(*statements: str) -> Any:
+        send = connection.wrap_database_errors(connection.connection.execute)
+        send("SAVEPOINT parents")
+        try:
+            return [send(each) for each in statements][-1]
+        finally:
+            send("ROLLBACK TO parents")
+
+    while parent := undone(_LOCKED_PARENT).fetchone():
+        try:
+            undone("SET LOCAL lock_timeout = 1", "SET CONSTRAINTS ALL IMMEDIATE")
+        except Error as error:
+            if _kind(error) != LOCKED:
+                raise
+            undone(f"SELECT 1 FROM oracle_product WHERE id = {parent[0]} FOR KEY SHARE")
+        else:
+            return
 
 
 def _keeps_its_product(sql: str, parameters: Any) -> bool:

@@ -58,7 +58,7 @@ class Database(ABC):
             assert self._pipes[name].poll(scaled(60)), f"{name} does not answer {request}"
         return [self._pipes[name].recv() for name in clients]
 
-    def step(self, client: str, waiting: Sequence[str], victims: Collection[str]) -> dict[str, Report]:
+    def step(self, client: str, waiting: Sequence[str], victims: Sequence[str]) -> dict[str, Report]:
         """Run a client's next statement, and return the reports of all clients whose statements ended."""
         self._pipes[client].send(None)
         return self._settle([client, *waiting])
@@ -124,7 +124,7 @@ class Postgresql(Database):
 
     The sessions that one COMMIT wakes would race. So they are suspended during a step, and resumed one at a time, in
     the order of ``waiting``. Any member of a deadlock can be its victim, so one is cancelled, preferably
-    one of ``victims``.
+    the last of ``victims``.
     """
 
     _OPTIONS = (
@@ -141,7 +141,7 @@ class Postgresql(Database):
         self._sessions = dict(zip(CLIENTS, map(psutil.Process, pids), strict=True))
         self.ask("A", "create_tables")
 
-    def step(self, client: str, waiting: Sequence[str], victims: Collection[str]) -> dict[str, Report]:
+    def step(self, client: str, waiting: Sequence[str], victims: Sequence[str]) -> dict[str, Report]:
         reports: dict[str, Report] = {}
         restarts = {Imitation.RUNS_ANEW, Imitation.FREES_UNMATCHED}.issubset(self.imitations)
         stale = {name for name in waiting if restarts and self.reports[name].verb != "COMMIT"}
@@ -162,10 +162,13 @@ class Postgresql(Database):
                     self._pipes[running].send("waited")
                 left = [name for name in (*waiting, client) if name not in reports]
                 waits = self._waits() if left else {}
+                if left and Imitation.LOSES_ITS_PLACE in self.imitations and self._send_back(waits, left):
+                    waits = self._waits()
                 running = next((name for name in left if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
                     alone = {name for name in circle if not self.reports[name].in_transaction}
-                    running = max(circle.intersection(victims) or alone or circle, key=left.index)
+                    preferred = [name for name in victims if name in circle]
+                    running = preferred[-1] if preferred else max(alone or circle, key=left.index)
                     self._cancel(running)
                 elif running is None and (running := next((n for n in reports if reports[n].verb == RETRY), None)):
                     del reports[running]
@@ -175,10 +178,20 @@ class Postgresql(Database):
                 self._sessions[name].resume()
         return dict(sorted(reports.items()))
 
-    def _restart(self, client: str) -> None:
+    def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str]) -> bool:
+        """Take the woken statements of many rows out of the first client's way. Return whether there were any."""
+        woken = [name for name in waits[left[0]] if name in left and not waits[name]]
+        found = [name for name in woken if has_many_rows(self.reports[name].sql)]
+        for name in found:
+            self._restart(name, suspended=True)
+        return bool(found)
+
+    def _restart(self, client: str, *, suspended: bool = False) -> None:
         self._pipes[client].send(RESTART)
         self._cancel(client)
         assert self._pipes[client].recv().verb == RETRY
+        if suspended:
+            self._sessions[client].suspend()
         self._pipes[client].send(None)
 
     def _cancel(self, client: str) -> None:
@@ -195,6 +208,11 @@ class Postgresql(Database):
         # A session that is not asleep yet may hold an internal lock, and must not be suspended.
         waits = self._waits()
         return all(waits[name] and self._sessions[name].status() == psutil.STATUS_SLEEPING for name in clients)
+
+
+def has_many_rows(sql: str) -> bool:
+    """Return whether a statement's rows depend on their values."""
+    return '"amount" >=' in sql
 
 
 def _deadlocked(waits: Mapping[str, Collection[str]]) -> set[str]:

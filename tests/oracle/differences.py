@@ -6,11 +6,12 @@ equal.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
-from itertools import combinations, permutations
+from itertools import combinations, permutations, product
 
 from .client import Imitation
-from .databases import Postgresql
+from .databases import Postgresql, has_many_rows
 from .schedules import Step, Trace, run_schedule
 
 
@@ -23,6 +24,8 @@ def compare(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     tried, candidates = [], [each for each in Imitation if any(_may_show(step, each) for step in ours.steps)]
     for size in range(len(candidates) + 1):
         for imitations in combinations(candidates, size):
+            if Imitation.LOSES_ITS_PLACE in imitations and Imitation.RUNS_ANEW not in imitations:
+                continue
             theirs = _closest(ours, postgresql, seed, imitations)
             if theirs == ours:
                 return [each.name for each in imitations]
@@ -36,6 +39,9 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
     return {
         Imitation.RUNS_ANEW: step.client not in step.reports or bool(step.victims),
         Imitation.FREES_UNMATCHED: any(name not in step.reports for name in step.waiting),
+        Imitation.LOSES_ITS_PLACE: any(name in step.reports for name in step.waiting)
+        and any(name not in step.reports and has_many_rows(step.running[name]) for name in step.waiting),
+        Imitation.PARENTS_STAY_FREE: sql == "COMMIT" and step.client not in step.reports,
         Imitation.DEADLOCK_ENDS_ALL: bool(step.victims),
         Imitation.AUTOCOMMIT_RETRIES: bool(step.waiting),
         Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith('DELETE FROM "oracle_product" '),
@@ -46,16 +52,16 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
 
 def _closest(ours: Trace, postgresql: Postgresql, seed: int, imitations: tuple[Imitation, ...]) -> Trace:
     """Return PostgreSQL's trace for the outcome of its races that agrees with ``ours`` for longest."""
-    victims = {place: step.victims for place, step in enumerate(ours.steps)}
-    run = partial(run_schedule, postgresql, seed, imitations, victims=victims)
-    best, orders = run(), {}
+    victims: dict[int, Sequence[str]] = {place: step.victims for place, step in enumerate(ours.steps)}
+    run = partial(run_schedule, postgresql, seed, imitations)
+    best, orders = run(None, victims), {}
     for place, step in enumerate(ours.steps):
-        for order in list(permutations(step.waiting))[1:]:
+        for order, ranking in list(product(permutations(step.waiting), permutations(step.victims)))[1:]:
             if best == ours or place > ours.agreement(best):
                 return best
-            other = run({**orders, place: order})
+            other = run({**orders, place: order}, {**victims, place: ranking})
             if ours.agreement(other) > ours.agreement(best):
-                best, orders[place] = other, order
+                best, orders[place], victims[place] = other, order, ranking
     return best
 
 

@@ -31,7 +31,7 @@ class Step:
     @property
     def victims(self) -> list[str]:
         """The clients that lost a deadlock."""
-        return [name for name, report in self.reports.items() if DEADLOCK in report.answers]
+        return [name for name in self.running if name in self.reports and DEADLOCK in self.reports[name].answers]
 
     def __str__(self) -> str:
         sql = re.sub(r'"oracle_\w+"\.|"|oracle_', "", self.running[self.client])

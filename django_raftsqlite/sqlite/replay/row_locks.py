@@ -168,14 +168,17 @@ class Holder(NamedTuple):
             return bool(self.modes_in(lock.table) & lock.mode)
         return bool((self.mode_of(lock.table, lock.key) | self.mode_of(lock.table, WHOLE)) & lock.mode)
 
-    def queues_for(self, lock: RowLock) -> bool:
-        """Return whether a later request for ``lock`` must queue behind this transaction's wait."""
+    def queues_for(self, lock: RowLock, *, has_waited: bool) -> bool:
+        """Return whether a later request for ``lock`` must queue behind this transaction's wait.
+
+        A reference to a row passes the row's queue, unless it ``has_waited`` in that queue itself.
+        """
         wanted = self.wanted
         if wanted is None or wanted.mode not in {LOCKED, KEY}:
             return False
         if wanted.key == WHOLE:
             return lock.mode == ADMISSION and wanted.table in {"", lock.table}
-        return wanted._replace(mode=LOCKED) == lock
+        return wanted[:2] == lock[:2] and (lock.mode == LOCKED or (lock.mode == KEY and has_waited))
 
     def encoded(self) -> bytes:
         """Return the record as it is stored."""
@@ -250,7 +253,8 @@ def blockers(holders: Holders, transaction: str, lock: RowLock) -> list[str]:
         place = -inf if mine.mode_of(lock.table, WHOLE) else mine.since if mine.wanted == lock else inf
     others = [(name, other) for name, other in holders.items() if name != transaction]
     holding = [name for name, other in others if other.holds(lock)]
-    return holding + [name for name, other in others if other.since < place and other.queues_for(lock)]
+    ahead = [(name, other) for name, other in others if other.since < place]
+    return holding + [name for name, other in ahead if other.queues_for(lock, has_waited=place < inf)]
 
 
 def waits_for(holders: Holders, transaction: str) -> list[str]:

@@ -79,6 +79,8 @@ class Locking:
         self._contended |= {holder.wanted.table for holder in others if holder.wanted}
         self._keyed = {table for holder in others for table in holder.tables if holder.modes_in(table) & KEY}
         mine = holders.get(locker.transaction)
+        if mine is not None and mine.wanted is not None and mine.wanted.mode == KEY:
+            self._keyed.add(mine.wanted.table)  # an earlier waiter for that row goes first
         self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
         self._references: list[Reference] = []
         self._referring: list[RowLock] = []
