@@ -351,6 +351,18 @@ def test_a_commit_that_waits_for_a_parent_is_not_overtaken(site):
     assert [call.exception() for call in calls] == [None, None]
 
 
+def test_a_commit_that_waits_for_a_parent_overtakes_no_earlier_waiter(site):
+    holder = site.begin(f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}")
+    deleter, child = site.begin(), site.begin("INSERT INTO line (item) VALUES (2)")
+    deletion, commit = site.start(deleter.execute, "DELETE FROM item WHERE id = 2"), site.start(child.commit)
+    holders = site.holders()
+    holder.commit()
+    assert sorted(len(row_locks.waits_for(holders, name)) for name in holders) == [0, 1, 2]
+    deletion.result(scaled(5))
+    deleter.commit()
+    assert isinstance(commit.exception(), IntegrityError)
+
+
 def test_a_single_write_keeps_its_row_while_it_waits_for_a_parent(site):
     holder = site.begin(f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}")
     calls = [site.start(site.connect().execute, f"UPDATE line SET item = {item}") for item in (2, 3)]
