@@ -129,7 +129,8 @@ class _Judge:
 
     def accepts(self, quick: Trial, taken: set[Shortcut]) -> bool:
         """Return whether SQL with these shortcuts is cheap enough."""
-        if not self._sees_data and (self._compiler.has_joins or taken & _NESTING):
+        is_blind = not self._sees_data and (self._compiler.has_joins or taken & _NESTING)
+        if is_blind or (quick.makes_vectors and Shortcut.NARROWING not in taken):  # then steps say too little
             return self._has_better_plan(quick, taken)
         if Shortcut.NARROWING in taken:  # a few steps may be many calls of Python, so the plan comes first
             is_cheap = self._has_better_plan(quick, taken) or quick.ends_within(FEW_STEPS)

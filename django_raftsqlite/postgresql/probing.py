@@ -35,6 +35,11 @@ class Trial:
         sql = select[0].removeprefix("EXPLAIN QUERY PLAN ")
         self._sql = re.sub("%[%s]", lambda found: "?" if found[0] == "%s" else "%", sql)
 
+    @property
+    def makes_vectors(self) -> bool:
+        """Whether the SELECT computes search vectors, each of which takes as long as a thousand steps."""
+        return "tsvector(" in self._sql
+
     def _run(self, prefix: str = "") -> Any:
         # SQLite would count the steps of a cached statement's earlier runs too.
         return self._reader.execute(prefix + self._sql, tuple(map(adapt, bound(self._params))), can_cache=False)

@@ -27,8 +27,8 @@ from .databases import Answer, Databases, as_default
 SEEDS_PER_SHOP = 200
 FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 25_000, 1000
 MOST_JOINED_ROWS, TOO_LARGE = 500_000, "not run, since its joins may have too many rows"
-STEPS_PER_VECTOR = 1000
-"""The fewest of SQLite's steps that take as long as making a search vector. A list of candidates spares vectors."""
+STEPS_PER_CALL, STEPS_PER_VECTOR = 50, 1000
+"""The fewest of SQLite's steps that take as long as a call of Python, and as one that makes a search vector."""
 
 
 @dataclass
@@ -40,9 +40,10 @@ class Work:
     vectors: int = 0
 
     def is_bounded_by(self, plain: Work) -> bool:
+        """Return whether the steps are few, where spared vectors count too, and whether the calls are."""
         spared = STEPS_PER_VECTOR * max(plain.vectors - self.vectors, 0)
         has_few_steps = self.steps <= FACTOR * (plain.steps + spared) + SPARE_STEPS
-        return has_few_steps and self.calls <= FACTOR * plain.calls + SPARE_CALLS
+        return has_few_steps and self.calls <= FACTOR * (plain.calls + plain.steps / STEPS_PER_CALL) + SPARE_CALLS
 
 
 class Meter:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 from django.db import transaction
@@ -55,6 +56,12 @@ MISPLANNED = [
 @pytest.mark.usefixtures("_one_trial")
 def test_a_shortcut_that_would_spoil_the_plan_is_left_out(runner: CostRunner, code: str) -> None:
     assert (outcome := runner.run(case_of(code))).kind == EQUAL, runner.describe(outcome)
+
+
+def test_a_few_steps_are_not_cheap_if_they_make_many_search_vectors(runner: CostRunner) -> None:
+    code = "Purchase.objects.exclude(note__search=words('green')).filter(buyer_id=30, parcels__lost=True).count()"
+    outcome = runner.run(replace(case_of(code), seed=8310))
+    assert outcome.kind == EQUAL, runner.describe(outcome)
 
 
 @pytest.mark.parametrize("code", MISPLANNED)
