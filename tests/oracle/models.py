@@ -109,6 +109,10 @@ def create_tables() -> None:
     with connection.schema_editor() as editor:
         for model in (Tag, Product, Order, Voucher, Customer, IgnoredWord, Booking, Slide, Notice):
             editor.create_model(model)
+    if connection.vendor == "postgresql":  # SQLite's index has a product's orders by id, and PostgreSQL's by place
+        with connection.schema_editor() as editor:
+            (name,) = editor._constraint_names(Order, ["product_id"], index=True)
+            editor.execute(f'DROP INDEX "{name}"; CREATE INDEX ON oracle_order (product_id, id)')
     for model in (Tag, Product, Customer, IgnoredWord):
         model.objects.bulk_create(model(label=0) for _ in range(9))
     Order.objects.bulk_create(Order(label=0, product_id=1) for _ in range(9))
