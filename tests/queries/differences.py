@@ -280,6 +280,12 @@ def _has_close_floats(difference: Difference) -> bool:
             return abs(left - right) <= max(timedelta(microseconds=1), abs(left) * 1e-15)
         if type(left) is type(right) is Decimal and Decimal(float(left)) == left and is_long_or_negative_zero(left):
             left, right = float(left), float(right)  # Django has made a Decimal of a float
+        if (
+            type(left) is type(right) is int
+            and abs(left) > 2**52
+            and re.search(r"(Ceil|Floor)\(", difference.tree.code)
+        ):
+            left, right = float(left), float(right)  # these return floats, of which Django makes integers
         # A variance subtracts large sums, which magnifies their last digits.
         tolerance = 1e-9 if re.search(r"StdDev\(|Variance\(", difference.tree.code) else 1e-13
         return type(left) is type(right) is float and math.isclose(left, right, rel_tol=tolerance)

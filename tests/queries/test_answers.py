@@ -77,6 +77,17 @@ def test_a_constant_of_many_digits_differs_from_its_nearest_stored_value(databas
     assert databases.same(answers, Entry).value == [1, 0, 0, 0, 1, 0, 0, 0, 1]
 
 
+def test_a_float_that_is_declared_a_decimal_is_compared_as_a_float(databases: Databases) -> None:
+    def answers() -> Any:
+        product = models.ExpressionWrapper(F("price") * fn.Cast(1e-5, models.FloatField()), models.DecimalField())
+        found = rows(price=[D(1)]).alias(x=product)
+        lookups = {"exact": 1e-5, "lt": 1e-5, "gte": 1e-5, "range": (0, 1e-5), "in": [1e-5, None]}
+        others = [found.exclude(x__in=values).count() for values in ([], [None], [2, None])]
+        return [found.filter(**{f"x__{how}": value}).count() for how, value in lookups.items()] + others
+
+    assert databases.same(answers, Entry).value == [1, 0, 1, 1, 1, 1, 1, 1]
+
+
 @pytest.mark.parametrize("constant", [1, 100])
 def test_a_constant_in_the_order_of_a_summed_subquery_names_no_column(databases: Databases, constant: int) -> None:
     def answer() -> Any:

@@ -47,6 +47,8 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         return by_django(copy, compiler)
     if direct:
         declared = types.type_of_field(field).kind
+        if (lhs.kind, declared) == ("float", "numeric"):
+            return _with_float_constants(node, compiler)
         if lhs.kind not in MOMENTS or (lhs.kind == "date") == (declared == "date"):
             return None
     copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
@@ -64,6 +66,17 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
     if copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
         return None
     copy.rhs = ExpressionList(*changed) if many else changed[0]
+    return by_django(copy, compiler)
+
+
+def _with_float_constants(node: Any, compiler: Any) -> Sql | None:
+    """Compare a float that is declared a decimal. As on PostgreSQL, each constant becomes the nearest float."""
+    copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
+    constants = node.rhs if many else [node.rhs]
+    values = [models.Value(each, models.FloatField()) for each in constants if each is not None]
+    if not values or (isinstance(node, lookups.Range) and len(values) < 2):
+        return None
+    copy.rhs = ExpressionList(*values) if many else values[0]
     return by_django(copy, compiler)
 
 
