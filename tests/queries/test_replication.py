@@ -67,7 +67,7 @@ def test_three_members_stay_equal(tmp_path: Path) -> None:
 
     def django(member: int, *words: str, apps: tuple[str, ...] = ()) -> dict[str, object]:
         options = {"node": peers[member], "peers": peers, "secret": "s" * 32, "compatibility": "postgresql"}
-        options |= {"timeout": scaled(20), "election_timeout": 3}
+        options |= {"collation": "en_US", "timeout": scaled(20), "election_timeout": 3}
         module = f"settings_{member}_{len(apps)}"
         (tmp_path / f"{module}.py").write_text(SETTINGS % (str(tmp_path / f"{member}.sqlite3"), options, apps))
         path = [tmp_path, ROOT, *([compiled, sysconfig.get_path("purelib")] if member == 2 else [])]
