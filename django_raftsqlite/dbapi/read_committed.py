@@ -305,7 +305,8 @@ class ReadCommittedTransaction(LockingTransaction):
         return result
 
     def _may_free_locks(self, undone: Sequence[Step]) -> bool:
-        return any(isinstance(step, SettledPart) for step in undone)
+        has_waited = self._published is not None and self._published.wanted is not None  # with rows of a later step
+        return has_waited or any(isinstance(step, SettledPart) for step in undone)
 
     def _release_unneeded(self) -> None:
         if not self._is_large:

@@ -363,6 +363,15 @@ def test_a_commit_that_waits_for_a_parent_overtakes_no_earlier_waiter(site):
     assert isinstance(commit.exception(), IntegrityError)
 
 
+def test_a_rollback_to_a_savepoint_frees_the_rows_that_a_statement_held_while_it_waited(site):
+    holder, undoer = site.begin(SECOND), site.begin("SAVEPOINT s")
+    update = site.start(undoer.execute, "UPDATE item SET n = 5 WHERE id > 0")
+    holder.commit()
+    update.result(scaled(5))
+    undoer.execute("ROLLBACK TO s")
+    assert not any(each.tables for each in site.holders().values())
+
+
 def test_a_single_write_keeps_its_row_while_it_waits_for_a_parent(site):
     holder = site.begin(f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}")
     calls = [site.start(site.connect().execute, f"UPDATE line SET item = {item}") for item in (2, 3)]
