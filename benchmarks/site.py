@@ -142,7 +142,8 @@ def race(
             for case in cases:
                 network.set_round_trip(case.round_trip)
                 with console.status(f"round {number + 1} of {options.rounds}: {case}"):
-                    for deployment in deployments:
+                    first = number % len(deployments)  # whoever is first meets what the previous case has left
+                    for deployment in deployments[first:] + deployments[:first]:
                         results[case][deployment.name].append(deployment.measure(case.mix, options.seconds))
     return results
 
