@@ -90,12 +90,12 @@ def test_stemming_is_noticed_in_the_middle_of_a_long_statement():
 
 @pytest.mark.slow
 def test_the_update_of_a_whole_table_ends_as_a_long_migration_does(tmp_path, monkeypatch):
-    """The trial and each node outlast every timeout. The author stops waiting, and yet nothing is aborted."""
+    """The transaction and each node outlast every timeout. The author stops waiting, and yet nothing is aborted."""
     released, lexemes, author = threading.Event(), configurations.Configuration.lexemes, threading.current_thread()
 
     def slowly(self, text):
-        if threading.current_thread() is author:  # the trial
-            released.wait(0.7)
+        if threading.current_thread() is author:  # before the COMMIT
+            released.wait(1.2)  # SQLite would notice an interrupt before the second row
         else:
             assert released.wait(2 * DEADLINE)
         return lexemes(self, text)
@@ -110,8 +110,11 @@ def test_the_update_of_a_whole_table_ends_as_a_long_migration_does(tmp_path, mon
         term = nodes.nodes[0].status()["term"]
         monkeypatch.setattr(configurations.Configuration, "lexemes", slowly)
         try:
-            with pytest.raises(CommitOutcomeUnknown):
-                execute(nodes, 0, STEMMING)
+            with closing(dbapi.connect(nodes.configs[0], node=nodes.nodes[0])) as connection:
+                connection.execute("BEGIN")
+                connection.execute(STEMMING)
+                with pytest.raises(CommitOutcomeUnknown):
+                    connection.commit()
             until = monotonic() + 2.0
             while monotonic() < until:
                 assert not any(
