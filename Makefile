@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Two runs of pip must not write to one environment.
 .NOTPARALLEL:
-.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-grown bench-chores search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party orm-packages django-redis http-clients storages clean
+.PHONY: help oracle queries oscar coverage test-network bench-round-trips full-disks install demo test test-slow test-rest test-fast lock versions runbook real-deploy pictures lint docs package bench bench-orm bench-queries bench-snapshots bench-rewrites bench-migrations schemas bench-processor bench-starts bench-memory bench-distance bench-failover bench-backups bench-copy bench-grown bench-chores search-answers wagtail-trip simulate soak django-slice django-suite postgres-tests django-baseline third-party orm-packages django-redis http-clients storages clean
 
 # The second is for what newer versions of pip build packages with.
 LOCKED := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -45,6 +45,9 @@ test: $(WITH)test-quick  ## Most of the tests, in minutes, JOBS=4 files at a tim
 
 test-slow: $(INSTALLED)  ## The others, except tests/soak_only.txt, JOBS=4 files at a time: real processes, the simulation, a choice of Django's own tests.
 	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4) --durations 25
+
+test-rest: $(INSTALLED)  ## The tests of tests/soak_only.txt, once and with fixed seeds.
+	$(PYTEST) -m soak --numprocesses $(or $(JOBS),2)
 
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`, for daily work.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)
@@ -176,8 +179,8 @@ soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (
 	$(BIN)/python -m tests.simulation --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	$(BIN)/python -m tests.simulation.priorities --seeds $${RAFTSQLITE_SOAK_SEEDS:-200} --start $${RAFTSQLITE_SOAK_START:-100000}
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
-	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/queries/test_indexes.py tests/queries/test_random_undeclared.py tests/simulation/test_distances.py --timeout 1800
-	$(BIN)/python -m pytest tests/simulation tests/oracle -m soak
+	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/queries/test_indexes.py tests/queries/test_random_undeclared.py tests/simulation/test_distances.py tests/simulation/test_upgrades.py --timeout 1800
+	$(BIN)/python -m pytest tests/simulation tests/oracle tests/queries -m soak
 	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
 
 DJANGO ?= 6.1

@@ -29,7 +29,8 @@ RUNS = [
     for way in (ONE_NODE, FOLLOWER, ATTACHED)
     for quick in [(way, django) == (ONE_NODE, "6.1")]
 ]
-RUNS += [pytest.param(way, "5.2", FEW_LABELS, id=f"Django 5.2, writes, {way}") for way in (FOLLOWER, ATTACHED)]
+# Those without the mark share one version of Django, because its environment takes a minute to install.
+RUNS += [pytest.param(way, "6.1", FEW_LABELS, id=f"Django 6.1, writes, {way}") for way in (FOLLOWER, ATTACHED)]
 RUNS.append(pytest.param(ONE_NODE, "5.2", MORE_LABELS, id="Django 5.2, queries", marks=pytest.mark.slice))
 
 
@@ -47,7 +48,7 @@ def test_no_test_of_django_differs_from_the_built_in_backend(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("way", "django"), [(FOLLOWER, "5.2"), pytest.param(ATTACHED, "6.1", marks=pytest.mark.slice)], ids=str
+    ("way", "django"), [(FOLLOWER, "6.1"), pytest.param(ATTACHED, "5.2", marks=pytest.mark.slice)], ids=str
 )
 def test_djangos_tests_of_row_locks_pass_at_read_committed(way: Way, django: str, tmp_path: Path) -> None:
     labels = "select_for_update get_or_create transactions delete_regress.tests.DeleteLockingTest"

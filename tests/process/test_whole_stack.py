@@ -243,8 +243,22 @@ def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> No
     assert len([line for line in "".join(blocks(TUTORIAL, "The project", "python")[:2]).splitlines() if line]) <= 15
 
 
+PROCEDURES = {
+    "a dead machine": [replace_a_machine],
+    "all": [
+        deploy,
+        replace_a_machine,
+        renew_a_certificate,
+        lose_another_machine,
+        restore,
+        recover_from_a_lost_quorum,
+    ],
+}
+
+
 @pytest.mark.timeout(1800)
-def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Site) -> None:
+@pytest.mark.parametrize("chosen", PROCEDURES)
+def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Site, chosen: str) -> None:
     site.follow_the_tutorial()
     assert site.hosts.run("systemd-analyze verify /etc/systemd/system/shop.service", on="10.0.0.1") == ""
     assert site.visitor.ask("/static/admin/css/base.css")[0] == 200
@@ -257,13 +271,6 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
         site.type(*blocks(TUTORIAL, "Undo a mistake"))
     site.check("the tutorial")
 
-    for step in (
-        deploy,
-        replace_a_machine,
-        renew_a_certificate,
-        lose_another_machine,
-        restore,
-        recover_from_a_lost_quorum,
-    ):
+    for step in PROCEDURES[chosen]:
         step(site)
         site.check(step.__name__)

@@ -11,12 +11,14 @@ import pytest
 
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.protocol import Protocol
+from tests.support.seeds import SOAK
 
 from .scenario import make
 from .simulation import run
 
 STUCK_ON_THE_OLD_PROTOCOL, TAKES_LOCKS = 19, 25
-SEEDS = sorted({*range(int(os.environ.get("RAFTSQLITE_UPGRADE_SEEDS", "8"))), STUCK_ON_THE_OLD_PROTOCOL, TAKES_LOCKS})
+COUNT = int(os.environ.get("RAFTSQLITE_UPGRADE_SEEDS", "8" if SOAK else "3"))
+SEEDS = sorted({*range(COUNT), STUCK_ON_THE_OLD_PROTOCOL, TAKES_LOCKS})
 
 
 @pytest.mark.parametrize("seed", SEEDS)
