@@ -23,7 +23,7 @@ from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.attach import lease_page
-from django_raftsqlite.node.integrity import note, suspect
+from django_raftsqlite.node.integrity import note, suspect, verification
 from django_raftsqlite.node.log import archive, snapshot_source, snapshot_target
 from django_raftsqlite.node.start import clock_file
 from django_raftsqlite.raft import driver
@@ -181,6 +181,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             put(each, "os", Substitute(each.os, getpid=lambda: world.process.pid, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))
+        # The verifying thread is a greenlet here, so it would lower the priority of the tests' whole process.
+        put(verification, "os", Substitute(verification.os, setpriority=lambda *_: None))
         put(note, "boot", lambda: str(simulation.machine_of_process(world.process).power_failures))
         put(clock_file, "boot", str)  # Simulated processes share no monotonic clock.
         system = disk.Calls(world, vfs.disks)

@@ -359,7 +359,9 @@ def test_what_another_program_wrote_is_found_and_healed_in_the_simulation(who: i
 
 
 def test_a_damaged_byte_is_found_by_a_verification_and_healed_in_the_simulation() -> None:
+    niceness = os.nice(0)
     scenario = replace(scenarios.make(1), nodes=3, seconds=2.0, faults=(), damaged=True, checkpoint_pages=8)
     report = run(scenario, keep_trace=True)
     assert report.violation is None, "\n".join(report.trace[-50:])
     assert report.healed == 1
+    assert os.nice(0) == niceness, "all later tests of this process would be starved"
