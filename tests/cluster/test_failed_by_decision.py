@@ -43,6 +43,7 @@ def stops_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(applier, "CLOSE_TIMEOUT_SECONDS", 0.2)
 
 
+@pytest.mark.slow
 def test_a_group_goes_on_without_the_request_and_with_all_others(tmp_path: Path) -> None:
     with at_its_end(tmp_path, 3) as nodes:
         config = nodes.configs[0]
@@ -90,6 +91,7 @@ def test_a_decision_that_was_interrupted_is_finished_before_the_node_runs_again(
         assert read(one.nodes[0], "SELECT x FROM t") == [("before",), ("behind",), ("after",)]
 
 
+@pytest.mark.slow
 def test_where_the_file_cannot_be_changed_nothing_is_decided(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with at_its_end(tmp_path, 1) as one:
         config = one.configs[0]

@@ -35,6 +35,7 @@ def calls() -> Iterator[tuple[str, ast.Call]]:
                 yield f"{path.relative_to(ROOT)}:{node.lineno}", node
 
 
+@pytest.mark.slow
 def test_no_line_of_the_log_names_parameters() -> None:
     """By name: neither a statement's parameters, nor a transaction's payload, nor rows."""
     forbidden = {"parameters", "params", "payload", "rows", "statements", "command"}

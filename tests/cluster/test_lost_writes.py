@@ -15,6 +15,7 @@ FILL = "INSERT INTO t(a) VALUES (zeroblob(17000000))"
 """So much that the WAL is written back."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_node_whose_disk_lost_a_write_keeps_its_log_and_resumes_after_rewriting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int

@@ -529,6 +529,7 @@ def test_no_change_counts_on_the_vote_of_a_member_with_another_disk(tmp_path: Pa
 # Everything at once
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_nothing_committed_is_lost_while_members_come_and_go(tmp_path: Path, seed: int) -> None:
     """Random joins, removals, lost disks, crashes and partitions; the network's own checks run after every event."""

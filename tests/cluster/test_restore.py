@@ -96,6 +96,7 @@ def test_a_member_that_is_away_gets_it_when_it_is_back(trio: Cluster, prepared: 
     restored(trio, lineage)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts", [0, 3, 6])
 def test_a_leader_that_ends_on_the_way_does_not_keep_it_from_being_whole(
     trio: Cluster, prepared: Path, parts: int

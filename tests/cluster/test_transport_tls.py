@@ -219,6 +219,7 @@ def test_files_that_are_no_certificates_are_told_at_the_start(cluster: Certifica
         Endpoint(replace(cluster.configs[0], key=tmp_path / "absent"))
 
 
+@pytest.mark.slow
 def test_closing_in_the_midst_of_tls_handshakes_leaves_no_socket(cluster: Certificates) -> None:
     """At whatever step of TLS a member stops, its own dials and those of others are closed.
 

@@ -37,7 +37,7 @@ IMPORTED = [
 ]
 _COMMAND = re.compile(
     r"(?P<flags>(?:-u |-W error |-X faulthandler )*)"
-    r"(?:-m django |-m tests\.process\.|\S*manage\.py |-c .*django\.setup\(\))",
+    r"(?:-m django |-m tests\.process\.|\S*(?:manage|release)\.py |-c .*django\.setup\(\))",
     re.DOTALL,
 )
 _READ_AT_START = re.compile("PYTHON(?!PATH|UNBUFFERED|DONTWRITEBYTECODE)|LD_|LC_|LANG|TMPDIR|SQLITE_")

@@ -78,6 +78,7 @@ def test_all_other_connections_have_their_hooks_meanwhile(hooks: list[Any], tmp_
     assert seen == others
 
 
+@pytest.mark.slow
 def test_no_module_opens_a_connection_that_has_hooks() -> None:
     assert [
         path.relative_to(ROOT)

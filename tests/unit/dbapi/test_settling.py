@@ -100,6 +100,7 @@ def outcome(connection, sql, parameters):
         return "refused"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", range(12))
 def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_path, monkeypatch, case):
     random = Random(f"{choose_seed()} {case}")

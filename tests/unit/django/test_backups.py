@@ -343,6 +343,7 @@ class TestManifests:
         with pytest.raises(ManifestError):
             decode_manifest(json.dumps({**json.loads(MANIFEST.encode()), **change}).encode())
 
+    @pytest.mark.slow
     @given(
         st.binary(max_size=200) | st.recursive(st.none() | st.text(), st.lists).map(lambda v: json.dumps(v).encode())
     )

@@ -225,6 +225,7 @@ def acts(chance: random.Random, cache: GroupCache, key: str, known: set[int], nu
     return known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [None, "sessions"])
 @pytest.mark.parametrize("seed", [*range(6), 212, 430, 550, 578])
 def test_an_old_value_never_comes_back(

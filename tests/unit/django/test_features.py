@@ -19,6 +19,7 @@ sqlite3.sqlite_version = sqlite3.dbapi2.sqlite_version = sys.argv[1]
 from django.conf import settings
 settings.configure(DATABASES={"default": {"ENGINE": sys.argv[2], "NAME": sys.argv[3]}})
 import django
+import pytest
 django.setup()
 from django.db import connection
 features, flags = connection.features, {}
@@ -45,6 +46,7 @@ def flags(version: str, engine: str, name: object) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_no_flag_is_about_the_sqlite_of_the_standard_library(tmp_path: Any) -> None:
     """A host whose own SQLite is old, or newer than APSW's, changes nothing."""
     old = flags("3.38.0", "django_raftsqlite", tmp_path / "old.sqlite3")

@@ -52,6 +52,7 @@ def grow_old():
     assert readers.free_snapshots(drain_before=inf, end_before=inf) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("around", ["nothing", "atomic", "a locked row"])
 @pytest.mark.parametrize("mode", MODES, ids=str)
 def test_a_slow_loop_that_reads_and_writes_sees_all_rows_in_little_memory(mode, around):

@@ -230,6 +230,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     return Disk(monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("of_wal", [True, False])
 def test_after_an_fsync_that_failed_nothing_is_written_back_before_the_wal_is_written_again(
     on_disk: Replica, disk: Disk, of_wal: bool

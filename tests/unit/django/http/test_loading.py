@@ -223,6 +223,7 @@ def as_in_the_shell(script: str) -> dict[str, Any]:
         return content(lambda sql: connection.execute(sql.replace("ORDER BY", NO_SHADOWS)).fetchall())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_script_gives_what_sqlite_gives_or_changes_nothing(client: Client, seed: int) -> None:
     chance, loaded = random.Random(seed), 0
