@@ -7,6 +7,7 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
 from django.db import OperationalError, connection
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteDatabaseFeatures
 
