@@ -61,6 +61,9 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
                     "dbshell.test_sqlite.SqliteDbshellCommandTestCase."
                     "test_non_zero_exit_status_when_path_to_db_is_path",
                 },
+                "The shell runs in this process, so no program can be missing": {
+                    "dbshell.tests.DbshellCommandTestCase.test_command_missing",
+                },
                 "A test database is a file, copied the same way however a worker was started": {
                     "backends.sqlite.test_creation.TestDbSignatureTests."
                     "test_get_test_db_clone_settings_not_supported",
