@@ -155,8 +155,14 @@ def site(tmp_path: Path, debian: Path) -> Iterator[DebianSite]:
 def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianSite) -> None:
     site.version = "==0.3.0"
     current = 'DATABASES["default"]["OPTIONS"] = {"reads": "current"}'
-    site.follow_the_tutorial(without=current)
-    steps = {"django-raftsqlite==0.4.0": "", "django-raftsqlite==0.5.0": current, "--upgrade django-raftsqlite": ""}
+    (newer,) = (line for line in TUTORIAL.splitlines() if line.startswith('DATABASES["default"]["OPTIONS"]'))
+    site.follow_the_tutorial(without=newer)
+    steps = {
+        "django-raftsqlite==0.4.0": "",
+        "django-raftsqlite==0.5.0": current,
+        "django-raftsqlite==0.6.0": "",
+        "--upgrade django-raftsqlite": "",
+    }
     for release, setting in steps.items():
         with requests_succeed(site, f"the folder of 0.3.0, with {release}"):
             site.type(f"echo '{setting}' >>shop/settings.py")
