@@ -180,7 +180,7 @@ soak: $(INSTALLED)  ## More seeds of the simulation and histories of operators (
 	$(BIN)/python -m tests.simulation.priorities --seeds $${RAFTSQLITE_SOAK_SEEDS:-200} --start $${RAFTSQLITE_SOAK_START:-100000}
 	$(BIN)/python -m tests.simulation.histories --seeds $${RAFTSQLITE_SOAK_SEEDS:-2000} --start $${RAFTSQLITE_SOAK_START:-100000} --jobs 2
 	RAFTSQLITE_SOAK_SECONDS=$${RAFTSQLITE_SOAK_SECONDS:-60} $(BIN)/python -m pytest tests/process tests/cluster tests/fuzz tests/unit tests/queries/test_indexes.py tests/queries/test_random_undeclared.py tests/simulation/test_distances.py tests/simulation/test_upgrades.py --timeout 1800
-	$(BIN)/python -m pytest tests/simulation tests/oracle tests/queries -m soak
+	$(BIN)/python -m pytest tests/simulation tests/oracle -m soak
 	RAFTSQLITE_LOGINS=$${RAFTSQLITE_SOAK_LOGINS:-10000} $(BIN)/python -m pytest tests/unit/django/test_cache_sessions.py --timeout 3600
 
 DJANGO ?= 6.1

@@ -79,7 +79,7 @@ def customers(machines: list[Machine]) -> Iterator[dict[Machine, list[str]]]:
         for number in itertools.count():
             if name := machine.ask("POST", f"/order/{machines.index(machine)}/{number}"):
                 acknowledged[machine].append(name)
-            if enough.wait(scaled(0.2)):
+            if enough.wait(0.2):
                 return
 
     threads = [threading.Thread(target=order, args=(machine,)) for machine in machines]

@@ -20,7 +20,6 @@ sqlite3.sqlite_version = sqlite3.dbapi2.sqlite_version = sys.argv[1]
 from django.conf import settings
 settings.configure(DATABASES={"default": {"ENGINE": sys.argv[2], "NAME": sys.argv[3]}})
 import django
-import pytest
 django.setup()
 from django.db import connection
 features, flags = connection.features, {}
