@@ -96,3 +96,15 @@ def test_no_excuse_covers_another_refusal_a_crash_or_a_wrong_value(
     wrong = Answer(repr(planted), **{"error" if isinstance(planted, Exception) else "value": planted})
     monkeypatch.setattr(runner, "_answer", lambda on, *rest: wrong if on.vendor == "sqlite" else original(on, *rest))
     assert _kind(runner, code) == FAILURE
+
+
+@pytest.mark.parametrize(("error", "kind"), [(2**8, "The last digits of a float"), (2**20, FAILURE)])
+def test_a_rounded_sum_of_floats_may_differ_only_in_its_last_digits(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, error: int, kind: str
+) -> None:
+    def answer(on: Any, *_: Any) -> Answer:
+        value = {"x": 2**60 + (error if on.vendor == "sqlite" else 0)}
+        return Answer(repr(value), value=value)
+
+    monkeypatch.setattr(runner, "_answer", answer)
+    assert _kind(runner, "Item.objects.aggregate(x=Ceil(Sum(Cast('id', FloatField()))))") == kind
