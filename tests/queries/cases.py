@@ -103,8 +103,9 @@ class Runner:
         elif is_listed_refusal(seen.error):
             kind = REFUSED
         else:
+            version = self.databases.postgresql.pg_version // 10_000
             others = partial(self._answers, case), partial(self._on_postgresql, case)
-            kind = listed_kind(Difference(case.tree, expected, seen, *others)) or FAILURE
+            kind = listed_kind(Difference(case.tree, expected, seen, *others, version)) or FAILURE
         return Outcome(case, kind, expected, seen)
 
     def _on_postgresql(self, case: Case, change: AbstractContextManager[Any]) -> Answer:

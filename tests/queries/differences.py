@@ -32,6 +32,8 @@ class Difference:
     """Runs other code on the same rows, on PostgreSQL and here."""
     on_postgresql: Callable[[AbstractContextManager[Any]], Answer]
     """Runs the case on PostgreSQL again, within a context that changes how it is asked."""
+    version: int
+    """PostgreSQL's major version."""
 
     def vanishes_with(self, change: AbstractContextManager[Any]) -> bool:
         """Return whether PostgreSQL gives our answer once the suspected cause of the difference is removed."""
@@ -205,6 +207,19 @@ def _powers_of_postgresql_15() -> Iterator[None]:
 def _places_of_powers(difference: Difference) -> bool:
     has_power = "Power(" in difference.tree.code or " ** " in difference.tree.code
     return has_power and difference.vanishes_with(_powers_of_postgresql_15())
+
+
+@listed("Casting JSON's `null`")
+def _casts_json_null(difference: Difference) -> bool:
+    error = difference.seen.error
+    return difference.version >= 18 and isinstance(error, DataError) and "cannot cast jsonb null" in str(error)
+
+
+@listed("Headlines are PostgreSQL 15's")
+def _other_headlines(difference: Difference) -> bool:
+    if difference.version == 15 or "SearchHeadline(" not in difference.tree.code:
+        return False
+    return difference.differs_only(lambda left, right: isinstance(left, str) and isinstance(right, str))
 
 
 @listed("Queries that PostgreSQL rejects")

@@ -108,3 +108,23 @@ def test_a_rounded_sum_of_floats_may_differ_only_in_its_last_digits(
 
     monkeypatch.setattr(runner, "_answer", answer)
     assert _kind(runner, "Item.objects.aggregate(x=Ceil(Sum(Cast('id', FloatField()))))") == kind
+
+
+@pytest.mark.parametrize(
+    ("code", "theirs", "ours"),
+    [
+        ("Item.objects.values_list(Cast('data__a', FloatField()))", [[None]], DataError("cannot cast jsonb null to")),
+        ("Article.objects.values_list(SearchHeadline('body', 'cats'))", [["Fat"]], [["<b>cats</b>"]]),
+    ],
+)
+@pytest.mark.parametrize("version", [150_000, 180_000])
+def test_a_change_of_postgresql_excuses_nothing_on_version_15(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, code: str, theirs: Any, ours: Any, version: int
+) -> None:
+    def answer(on: Any, *_: Any) -> Answer:
+        planted = ours if on.vendor == "sqlite" else theirs
+        return Answer(repr(planted), **{"error" if isinstance(planted, Exception) else "value": planted})
+
+    monkeypatch.setattr(runner, "_answer", answer)
+    monkeypatch.setattr(runner.databases.postgresql, "pg_version", version)
+    assert (_kind(runner, code) == FAILURE) == (version == 150_000)
