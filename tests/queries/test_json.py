@@ -126,7 +126,9 @@ CASES: dict[str, Callable[[], Any]] = {
         Cast("data__a", models.DecimalField(max_digits=5, decimal_places=2)),
         Cast(KT("data__a"), models.FloatField()),
     ),
-    "null is cast through its text": lambda: papers({"a": None}).values_list(Cast(KT("data__a"), models.FloatField())),
+    "null is cast through its text": lambda: papers({"a": None}).values_list(
+        Cast(KT("data__a"), models.FloatField())
+    ),
     "a key as text is compared as text": lambda: [
         ids(rows.filter(t__gt="10")) + ids(rows.filter(t="9")) + ids(rows.filter(t__in=["true"], t__isnull=False))
         for rows in [papers({"a": 9}, {"a": "9"}, {"a": True}, {"a": None}).annotate(t=KT("data__a"))]
