@@ -67,8 +67,11 @@ class Keeper:
 def main() -> None:
     """Run the keeper process: renew the lock whenever the holder is late, until the holder or the lock is gone."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd may signal all processes, while the holder finishes
-    holder, config, renewal, renewed = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
-    os.write(sys.stdout.fileno(), b".")
+    try:
+        holder, config, renewal, renewed = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
+        os.write(sys.stdout.fileno(), b".")
+    except (EOFError, BrokenPipeError):  # the holder has died already
+        return
     while True:
         left = renewed + renewal.lease / 1000 * LATE - boottime()
         if select.select([sys.stdin], [], [], max(left, 0.0))[0]:
