@@ -7,7 +7,7 @@ from decimal import Decimal
 from itertools import count
 
 import pytest
-from django.db import DatabaseError, connection, connections, migrations, models, transaction
+from django.db import DatabaseError, IntegrityError, connection, connections, migrations, models, transaction
 from django.db.backends.sqlite3.base import DatabaseWrapper as BuiltIn
 from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
@@ -153,17 +153,20 @@ def sql(on, text: str, values=None) -> list:
 
 
 def refusals(on, rows: list[dict], *, keep: bool) -> list[bool]:
-    """Insert rows, and return for each whether it was refused."""
+    """Insert rows, and return for each whether it was refused. A refused COMMIT adds one more True."""
     refused = []
-    with transaction.atomic(on.alias):
-        for row in rows:
-            insert = f"INSERT INTO random_row ({', '.join(row)}) VALUES ({', '.join(['%s'] * len(row))})"
-            try:
-                sql(on, insert, list(row.values()))
-                refused.append(False)
-            except DatabaseError:
-                refused.append(True)
-        transaction.set_rollback(not keep, on.alias)
+    try:
+        with transaction.atomic(on.alias):
+            for row in rows:
+                insert = f"INSERT INTO random_row ({', '.join(row)}) VALUES ({', '.join(['%s'] * len(row))})"
+                try:
+                    sql(on, insert, list(row.values()))
+                    refused.append(False)
+                except DatabaseError:
+                    refused.append(True)
+            transaction.set_rollback(not keep, on.alias)
+    except IntegrityError:  # a foreign key's db_default names no row
+        refused.append(True)
     return refused
 
 
