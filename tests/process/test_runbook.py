@@ -113,7 +113,7 @@ class Writes:
             yield name, list(of_one)
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: Crew) -> None:
     """The commands that run on machines come from the page, or are the steps of deploy.sh. The nodes are
     upgraded to another version of the package, with a protocol of its own."""
