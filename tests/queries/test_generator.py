@@ -61,6 +61,11 @@ EMPTY_WINDOW = "Item.objects.values_list(Window(Sum('number', filter=Q(id__in=[]
 NO_ROW = "Item.objects.filter(id__in=[]).update(number=2**63)"
 
 
+def _planted(outcome: Any) -> Answer:
+    """Return the answer of a database that gave this value, or raised this exception."""
+    return Answer(repr(outcome), **{"error" if isinstance(outcome, Exception) else "value": outcome})
+
+
 def _kind(runner: Runner, code: str) -> str:
     symbol = "any.write" if "update(" in code else "any.query"
     return runner.run(Case(0, Tree(Template(BASE, symbol, code, 1, leaf=True)))).kind
@@ -93,7 +98,7 @@ def test_no_excuse_covers_another_refusal_a_crash_or_a_wrong_value(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, code: str, planted: Any
 ) -> None:
     original = runner._answer
-    wrong = Answer(repr(planted), **{"error" if isinstance(planted, Exception) else "value": planted})
+    wrong = _planted(planted)
     monkeypatch.setattr(runner, "_answer", lambda on, *rest: wrong if on.vendor == "sqlite" else original(on, *rest))
     assert _kind(runner, code) == FAILURE
 
@@ -102,11 +107,8 @@ def test_no_excuse_covers_another_refusal_a_crash_or_a_wrong_value(
 def test_a_rounded_sum_of_floats_may_differ_only_in_its_last_digits(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, error: int, kind: str
 ) -> None:
-    def answer(on: Any, *_: Any) -> Answer:
-        value = {"x": 2**60 + (error if on.vendor == "sqlite" else 0)}
-        return Answer(repr(value), value=value)
-
-    monkeypatch.setattr(runner, "_answer", answer)
+    theirs, ours = {"x": 2**60}, {"x": 2**60 + error}
+    monkeypatch.setattr(runner, "_answer", lambda on, *_: _planted(ours if on.vendor == "sqlite" else theirs))
     assert _kind(runner, "Item.objects.aggregate(x=Ceil(Sum(Cast('id', FloatField()))))") == kind
 
 
@@ -121,10 +123,6 @@ def test_a_rounded_sum_of_floats_may_differ_only_in_its_last_digits(
 def test_a_change_of_postgresql_excuses_nothing_on_version_15(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, code: str, theirs: Any, ours: Any, version: int
 ) -> None:
-    def answer(on: Any, *_: Any) -> Answer:
-        planted = ours if on.vendor == "sqlite" else theirs
-        return Answer(repr(planted), **{"error" if isinstance(planted, Exception) else "value": planted})
-
-    monkeypatch.setattr(runner, "_answer", answer)
+    monkeypatch.setattr(runner, "_answer", lambda on, *_: _planted(ours if on.vendor == "sqlite" else theirs))
     monkeypatch.setattr(runner.databases.postgresql, "pg_version", version)
     assert (_kind(runner, code) == FAILURE) == (version == 150_000)
