@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
 from typing import Any
 
 from django.db.backends.base.introspection import TableInfo
 from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQLiteDatabaseIntrospection
 from sqlparse.exceptions import SQLParseError
 
-from .postgresql.marker import definitions
 from .sqlite.service_tables import COMPANION, INVERTED
+from .sqlite.sql.create_table import clauses_of, columns_of, joined
 from .sqlite.tables import PREFIX as OWN_TABLES
-from .sqlite.text import outer_tokens
 
 __all__ = ["OWN_TABLES", "DatabaseIntrospection"]
 
@@ -36,20 +34,11 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
         try:
             return parse(sql, columns)
         except SQLParseError:
-            return parse(f"CREATE TABLE t ({','.join(map(_without_expression, definitions(sql)))})", columns)
+            plain = [each for each in clauses_of(sql) if not each.is_computed]
+            return parse(f"CREATE TABLE t ({joined(plain)})", columns)
 
     def _get_column_collations(self, cursor: Any, table_name: str) -> dict[str, str]:
         # Django also takes the arguments of a function in a generated column for columns.
         cursor.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND rootpage AND name = %s", [table_name])
-        parts = [part for (sql,) in cursor.fetchall() for part in definitions(sql)]
-        columns = [[token for _, token in outer_tokens(part)] for part in parts]
-        return {each[0].name: b.text for each in columns for a, b in pairwise(each) if a.text.upper() == "COLLATE"}
-
-
-def _without_expression(definition: str) -> str:
-    """Return a column's definition without the expression that generates its values."""
-    found = list(outer_tokens(definition))
-    for (start, word), (end, _) in zip(found, found[2:], strict=False):
-        if word.text.upper() == "AS":
-            return definition[:start] + definition[end + 1 :]
-    return definition
+        columns = [each for (sql,) in cursor.fetchall() for each in columns_of(clauses_of(sql)).values()]
+        return {each.name: each.collation for each in columns if each.collation}

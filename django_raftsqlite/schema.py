@@ -19,9 +19,10 @@ from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
-from .migrating.stored import Clause, without_parts
+from .migrating.stored import without_parts
 from .migrating.undeclared import Undeclared, replacing_kept, with_clauses
 from .postgresql.collation.editor import CompanionEditor
+from .sqlite.sql.create_table import Clause
 
 __all__ = ["DatabaseSchemaEditor"]
 

@@ -8,22 +8,11 @@ from typing import Any
 
 from django.db import OperationalError
 
+from ..sqlite.sql.create_table import Clause, joined, written_columns
 from ..sqlite.text import Token, folded, quoted, without_comments
 from .advice import is_refusal
 from .reporting import warn_of_drop
-from .stored import (
-    Clause,
-    Part,
-    Table,
-    joined,
-    needing,
-    parent_of,
-    read_table,
-    savepoint,
-    views_of,
-    without_parts,
-    written_columns,
-)
+from .stored import Part, Table, needing, read_table, savepoint, views_of, without_parts
 
 BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" (?:/\*.*\*/ )?ON "[^"]*" \((.*)\)')
 """The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
@@ -100,7 +89,7 @@ def drop_computed_from(editor: Any, table: str, column: str, spared: Collection[
 def drop_references(editor: Any, parent: str) -> None:
     """Drop the foreign keys to a table, unless it exists. SQLite would refuse each write to their tables."""
     for (child,) in editor.look_up(_WITH_FOREIGN_KEYS, folded(parent)):
-        clauses = [clause for clause in read_table(editor, child).clauses if parent_of(clause) == folded(parent)]
+        clauses = [clause for clause in read_table(editor, child).clauses if clause.parent == folded(parent)]
         _drop_clauses(editor, child, clauses)
         for clause in clauses:
             name = clause.name or clause.column or clause.sql

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 from django.db import transaction
 
-from ..postgresql.marker import definitions
 from ..sqlite.service_tables import PREFIX
-from ..sqlite.text import folded, names, outer_tokens, quoted, tokens
+from ..sqlite.sql.create_table import Clause, clauses_of, split
+from ..sqlite.text import folded, names, quoted
 
 _TABLE = """
 SELECT name, sql FROM sqlite_schema
@@ -25,9 +24,6 @@ _VIEWS_AND_TRIGGERS = f"""
 SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
 WHERE type IN ('view', 'trigger') AND name NOT GLOB '{PREFIX}*' ORDER BY type DESC, rowid
 """
-_CONSTRAINTS = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"})
-_CLAUSES = _CONSTRAINTS | {"NOT", "DEFAULT", "COLLATE", "REFERENCES", "GENERATED", "AS"}
-"""The words that begin a clause: https://sqlite.org/syntax/column-constraint.html."""
 
 
 class Part(NamedTuple):
@@ -42,23 +38,6 @@ class Part(NamedTuple):
     def is_ours(self) -> bool:
         """Whether the package has made the part for its own purposes."""
         return self.name.startswith(PREFIX)
-
-
-class Clause(NamedTuple):
-    """A table's constraint, or a piece of the definition of the ``column``, whose name is in lower case.
-
-    ``kind`` is the first keyword, or "COLUMN" for a column's name and type. ``name`` is what follows CONSTRAINT.
-    """
-
-    column: str | None
-    kind: str
-    name: str | None
-    sql: str
-
-    @property
-    def is_computed(self) -> bool:
-        """Whether the clause makes its column a generated one."""
-        return self.kind in {"GENERATED", "AS"}
 
 
 class Table(NamedTuple):
@@ -80,49 +59,8 @@ def read_table(editor: Any, table: str) -> Table:
     parts = [*map(Part._make, editor.look_up(_PARTS, table))]
     parts = [part for part in parts if part.kind == "index" or folded(table) in names(part.sql)]
     for name, sql in editor.look_up(_TABLE, table):
-        end = next(start for start, token in outer_tokens(sql) if token.text == ")")
-        return Table(name, clauses_of(sql), sql[end + 1 :], parts)
+        return Table(name, clauses_of(sql), split(sql)[2], parts)
     return Table(table, [], "", parts)
-
-
-def clauses_of(sql: str) -> list[Clause]:
-    """Return the clauses of a `CREATE TABLE`."""
-    return [clause for definition in definitions(sql) for clause in _clauses(definition)]
-
-
-def _clauses(definition: str) -> Iterator[Clause]:
-    located = list(outer_tokens(definition))
-    words = [token.text.upper() for _, token in located] + ["", ""]
-    column = None if words[0] in _CONSTRAINTS else folded(located[0][1].name)
-    firsts = [
-        place
-        for place in range(1, len(located) if column is not None else 0)
-        if words[place] in _CLAUSES
-        and words[place - 1] not in {"SET", "ALWAYS"}
-        and words[place - 2] != "CONSTRAINT"
-        and words[place + 1] != "DEFERRABLE"
-    ]
-    for first, following in pairwise([0, *firsts, len(located)]):
-        start, (last, token) = located[first][0], located[following - 1]
-        sql = definition[start : last + len(token.text)]
-        if words[first] == "CONSTRAINT":
-            yield Clause(column, words[first + 2], located[first + 1][1].name, sql)
-        else:
-            yield Clause(column, "COLUMN" if column is not None and not first else words[first], None, sql)
-
-
-def joined(clauses: Sequence[Clause]) -> str:
-    """Return what stands between the parentheses of a `CREATE TABLE` with these clauses."""
-    ordered = sorted(clauses, key=lambda clause: clause.column is None)
-    return "".join(f"{', ' if each.kind == 'COLUMN' or each.column is None else ' '}{each.sql}" for each in ordered)[
-        2:
-    ]
-
-
-def written_columns(clauses: Sequence[Clause]) -> list[str]:
-    """Return the columns that are not generated."""
-    computed = {clause.column for clause in clauses if clause.is_computed}
-    return [str(clause.column) for clause in clauses if clause.kind == "COLUMN" and clause.column not in computed]
 
 
 def after_renaming(editor: Any, table: Table, renamed: Mapping[str, str]) -> Table:
@@ -155,12 +93,6 @@ def needing(editor: Any, table: Table, column: str) -> Table:
         clauses=select(table.clauses, changed.clauses, lambda clause: clause.column != folded(column)),
         parts=select(table.parts, changed.parts, lambda part: part.table == folded(table.name)),
     )
-
-
-def parent_of(clause: Clause) -> str | None:
-    """Return the table that a foreign key refers to, in lower case, and None for other clauses."""
-    pairs = pairwise(tokens(clause.sql))
-    return next((folded(name.name) for word, name in pairs if word.text.upper() == "REFERENCES"), None)
 
 
 def views_of(editor: Any, table: str) -> list[Part]:

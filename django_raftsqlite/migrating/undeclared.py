@@ -14,23 +14,21 @@ from typing import Any
 from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.text import folded, located_tokens, names, outer_tokens, quoted, tokens, traits, without_comments
+from ..sqlite.sql.create_table import Clause, clauses_of, joined, written_columns
+from ..sqlite.text import (
+    folded,
+    has_keyword,
+    located_tokens,
+    names,
+    outer_tokens,
+    quoted,
+    tokens,
+    traits,
+    without_comments,
+)
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .reporting import inform, warn, warn_of_drop
-from .stored import (
-    Clause,
-    Part,
-    Table,
-    after_renaming,
-    clauses_of,
-    joined,
-    needing,
-    read_table,
-    savepoint,
-    views_of,
-    without_parts,
-    written_columns,
-)
+from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
 
 KEPT = "/* kept by a migration */"
 """Marks an index or trigger that Django would have dropped. In a table's SQL, it marks all those of the table."""
@@ -106,9 +104,9 @@ class Undeclared:
         if clause.column is not None:
             return clause.column not in self._columns
         if clause.kind == "FOREIGN":  # the model says what its own columns refer to
-            return not self._columns.issuperset(_listed(clause))
-        if clause.kind == "UNIQUE" and clause.name is None:  # how an old Django wrote unique_together
-            return (True, ", ".join(map(quoted, _listed(clause)))) not in self._keys
+            return not self._columns.issuperset(clause.keys)
+        if _is_plain_unique(clause) and clause.name is None:  # how an old Django wrote unique_together
+            return (True, ", ".join(map(quoted, clause.keys))) not in self._keys
         return clause.kind != "PRIMARY" and clause.name not in self._declared
 
     def _labels(self, table: Table) -> list[tuple[str, str]]:
@@ -183,17 +181,15 @@ def _label(each: Clause | Part) -> tuple[str, str]:
     return ("column", str(each.column)) if each.kind == "COLUMN" else ("constraint", each.name or each.sql)
 
 
-def _listed(clause: Clause) -> list[str]:
-    """Return the names in the first parentheses of a table's constraint."""
-    opening, closing, *_ = (start for start, token in outer_tokens(clause.sql) if token.text in {"(", ")"})
-    return [folded(token.name) for token in tokens(clause.sql[opening:closing]) if token.kind != "other"]
+def _is_plain_unique(clause: Clause) -> bool:
+    return clause.kind == "UNIQUE" and not any(has_keyword(clause.sql, each) for each in ("COLLATE", "ASC", "DESC"))
 
 
 def _ends(each: Clause | Part, old: Any, new: Any) -> bool:
     """Return whether a field gives up an index of this kind. On PostgreSQL, Django then drops it under any name."""
     if isinstance(each, Clause):
-        is_key = each.column is None and each.kind == "UNIQUE"
-        return is_key and old.unique > new.unique and _listed(each) == [_column(new)]
+        is_key = each.column is None and _is_plain_unique(each)
+        return is_key and old.unique > new.unique and each.keys == [_column(new)]
     given_up = old.unique > new.unique if each.sql.startswith("CREATE UNIQUE") else old.db_index > new.db_index
     ending = [folded(token.name) for token in tokens(each.sql)][-4:]
     return bool(given_up) and ending == [each.table, "(", _column(new), ")"]

@@ -13,19 +13,18 @@ from typing import Final, NamedTuple
 from ...common.unhooked import UnhookedConnection
 from ...sqlite.determinism.functions import register
 from ...sqlite.service_tables import COMPANION, PREFIX
+from ...sqlite.sql.create_table import Column, clauses_of, columns_of, definitions, split
 from ...sqlite.sql.table_keys import index_terms
-from ...sqlite.text import folded, has_keyword, outer_tokens, quoted, tokens, without_comments
+from ...sqlite.text import folded, has_keyword, quoted, tokens, without_comments
 from .. import functions
 from ..functions.collation import EN_US
 from ..inverted.catalog import LookUp, is_stub
-from ..marker import definitions
 
 _SCHEMA: Final = f"""
 SELECT type, name, tbl_name, sql FROM sqlite_schema
 WHERE type IN ('table', 'index') AND sql NOT LIKE 'CREATE VIRTUAL%'
 AND tbl_name NOT GLOB '{PREFIX}*' AND tbl_name NOT GLOB '_{PREFIX}*' AND tbl_name NOT GLOB 'sqlite_*' ORDER BY name
 """
-_CONSTRAINTS: Final = frozenset(("CONSTRAINT", "UNIQUE", "PRIMARY", "FOREIGN", "CHECK"))
 _LITERAL: Final = r"'(?:[^']|'')*'"
 _COMPARISON: Final = re.compile(
     rf"""{_LITERAL}|("[^"]+") (?:([<>]=?) ({_LITERAL})|BETWEEN ({_LITERAL}) AND ({_LITERAL}))"""
@@ -52,7 +51,7 @@ def differences(look_up: LookUp, *, wanted: bool) -> tuple[list[Companion], list
     present = {}
     for kind, name, table, sql in look_up(_SCHEMA):
         if name.startswith(COMPANION):
-            present[name] = Companion(table, sql[_opening(sql) :]).identity
+            present[name] = Companion(table, sql.removeprefix(split(sql)[0])).identity
         else:
             schema[kind].setdefault(table, []).append(sql)
     derived = {
@@ -63,10 +62,6 @@ def differences(look_up: LookUp, *, wanted: bool) -> tuple[list[Companion], list
     stored = set(present.values())
     missing = [each for identity, each in derived.items() if identity not in stored]
     return missing, [name for name, identity in present.items() if identity not in derived]
-
-
-def _opening(sql: str) -> int:
-    return next(start for start, token in outer_tokens(sql) if token.text == "(")
 
 
 @lru_cache(maxsize=4096)
@@ -93,22 +88,17 @@ class _Table:
     """
 
     def __init__(self, sql: str) -> None:
-        self.columns: dict[str, str] = {}
-        self.keys: set[str] = set()
-        self.uniques: list[list[str]] = []
-        for part in definitions(sql):
-            first, *rest = outer = [token for _, token in outer_tokens(part)]
-            words = {token.text.upper() for token in outer if token.kind == "word"}
-            if first.text.upper() not in _CONSTRAINTS:
-                terms = [first.text]
-                is_text = bool(rest) and rest[0].text.lower() in {"varchar", "text"} and "COLLATE" not in words
-                self.columns[folded(first.name)] = "'a'" if is_text and "JSON_VALID" not in part else "NULL"
-            else:
-                terms = definitions(part)
-            if "UNIQUE" in words:
-                self.uniques.append(terms)
-            if not words.isdisjoint(("PRIMARY", "REFERENCES")):
-                self.keys.update(folded(next(tokens(each)).name) for each in terms)
+        clauses = clauses_of(sql)
+        columns = columns_of(clauses)
+        self.columns = {name: "'a'" if _is_plain_text(each) else "NULL" for name, each in columns.items()}
+        self.keys = {
+            key for each in clauses if each.kind in {"PRIMARY", "REFERENCES", "FOREIGN"} for key in each.keys
+        }
+        self.uniques = [
+            definitions(each.sql) if each.column is None else [columns[each.column].written]
+            for each in clauses
+            if each.kind == "UNIQUE"
+        ]
 
     def keyed_term(self, term: str) -> str:
         """Return a term of an index, with its key if it is a text."""
@@ -135,6 +125,11 @@ class _Table:
             return False
         row = ", ".join(f"{sample} AS {quoted(name)}" for name, sample in self.columns.items() if name in words)
         return bool(row) and _gives_text(value, row)
+
+
+def _is_plain_text(column: Column) -> bool:
+    is_json = any("JSON_VALID" in each.sql for each in column.clauses)
+    return column.type.partition(" ")[0] in {"varchar", "text"} and not column.collation and not is_json
 
 
 @lru_cache(maxsize=1024)
