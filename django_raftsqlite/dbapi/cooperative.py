@@ -94,7 +94,7 @@ class CooperativeTransaction(Transaction):
         late = node.config.lease_timeout if steps_aside is StepsAside.LATE else None
         pause = FIRST_PAUSE_SECONDS if steps_aside >= StepsAside.SOON else late
         patience = deadline.limits.turn - deadline.limits.cluster
-        self._allowance = self._allowance._replace(steps_aside=steps_aside, pause=pause or inf, patience=patience)
+        self._allowance = self._allowance._replace(pause=pause or inf, patience=patience)
         self._patient = patient
         self._must_stay = must_stay
         self._thread = "", ""
@@ -105,7 +105,7 @@ class CooperativeTransaction(Transaction):
 
     @property
     def _steps_aside_soon(self) -> bool:
-        return self._allowance.steps_aside >= StepsAside.SOON
+        return self.policy.steps_aside >= StepsAside.SOON
 
     def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
         if self.session is None:
@@ -119,7 +119,7 @@ class CooperativeTransaction(Transaction):
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self.step_aside, at_once=self.policy.steps_aside >= StepsAside.SOON)
+        watcher.watch(self._id, self.step_aside, at_once=self._steps_aside_soon)
         exclusive = self.policy.exclusive and self._patient
         author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
         self._thread = author.thread, f"{threading.get_ident():016x}"
@@ -171,7 +171,7 @@ class CooperativeTransaction(Transaction):
 
     def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
         if urgency is Urgency.NONE:
-            session.allow(self._allowance)
+            session.allow(self._allowance_for_host())
             return
         self._node.watcher.brief.discard(self._caller)
         why = "" if urgency is Urgency.NOW else self._why_not_repeatable()
@@ -182,13 +182,13 @@ class CooperativeTransaction(Transaction):
             if self._start_claim(pause):
                 self._end_turn(session, pause)
             else:
-                session.allow(self._allowance)  # the host asks again
+                session.allow(self._allowance_for_host())  # the host asks again
             return
         self._stays_because = why
-        if self.policy.steps_aside >= StepsAside.SOON or self.takes_locks:
+        if self._steps_aside_soon or self.policy.locks_rows:
             self.lock()
         else:
-            self._allow(self._allowance.staying())
+            self._follow(self.policy.staying(), self._allowance)
 
     def _why_not_repeatable(self) -> str:
         """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
@@ -240,7 +240,7 @@ class CooperativeTransaction(Transaction):
             if holder is not None:
                 writes += publication(self._id, holder, self._published)
             # A transaction that takes locks forgets its reads next, so even an empty COMMIT must confirm their base.
-            if (writes or self.takes_locks) and not self._commit_instead(session, pause.checks, writes):
+            if (writes or self.policy.locks_rows) and not self._commit_instead(session, pause.checks, writes):
                 return False
         finally:
             session.rollback()

@@ -213,7 +213,7 @@ class Executor:
         needs_turn = classified.for_update or transaction.policy.reads_take_turn
         if transaction.session is not None or needs_turn:
             self.functions.check_locked_read(sql)
-        if classified.for_update and not transaction.takes_locks:
+        if classified.for_update and not transaction.policy.locks_rows:
             transaction.lock()
         if classified.skip_locked:
             if transaction.session is None:
@@ -233,7 +233,7 @@ class Executor:
             ):
                 return answer
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
-        if transaction.takes_locks and transaction.reader is None:
+        if transaction.policy.locks_rows and transaction.reader is None:
             return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
@@ -589,7 +589,7 @@ class Executor:
         locking = LockingTransaction if policy.checks_reads else ReadCommittedTransaction
         kind = locking if policy.locks_rows else CooperativeTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        return kind(self._node, self._readers, deadline, mode=mode, **options)
+        return kind(self._node, self._readers, deadline, policy=policy, **options)
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
@@ -701,7 +701,7 @@ class Executor:
                 self._seen = None
             elif is_current:
                 freshness = freshness._replace(level="leader")  # no member's visible index covers what scratch showed
-        takes_locks = self.transaction is not None and self.transaction.takes_locks
+        takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level not in {"request", "current"}:
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness is not LOCAL:

@@ -51,18 +51,13 @@ class LockingTransaction(CooperativeTransaction):
     A transaction that keeps its turn from the start, as a migration does, takes no locks.
     """
 
-    takes_locks = True
     _waited = False
     _work = 0
     _published_locks: Held = MappingProxyType({})  # those of the last pause, apart from frozen parts
     _published_parts = 0  # the number of frozen parts at that pause
 
-    def keep_turn(self) -> None:
-        self.takes_locks = self.takes_locks and self.session is not None
-        super().keep_turn()
-
     def _author(self) -> Author:
-        return super()._author()._replace(takes_locks=self.takes_locks)
+        return super()._author()._replace(takes_locks=self.policy.locks_rows)
 
     def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
         self._waited = False
@@ -95,7 +90,7 @@ class LockingTransaction(CooperativeTransaction):
 
     def _has_unneeded_locks(self) -> bool:
         holder = self._published
-        if holder is None or not self.takes_locks:
+        if holder is None or not self.policy.locks_rows:
             return False
         published = [(table, key) for table, keys in self._published_locks.items() for key in keys]
         if holder.wanted is not None and holder.wanted.mode == LOCKED:
@@ -110,7 +105,7 @@ class LockingTransaction(CooperativeTransaction):
         return ended
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
-        if isinstance(outcome, StatementError) and self.takes_locks:
+        if isinstance(outcome, StatementError) and self.policy.locks_rows:
             self._script.add(step)  # scratch has undone the whole statement, even with OR FAIL
             return
         if isinstance(outcome, Result) and outcome.footprint is not None:
@@ -136,7 +131,7 @@ class LockingTransaction(CooperativeTransaction):
         return [lock for step in self._net for lock in step.footprint.locks]
 
     def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
-        if not self.takes_locks:
+        if not self.policy.locks_rows:
             return super()._plan_pause(session, granted)
         pause = self._plan_locks(session, granted)
         pause.work = self._work // WORK_UNIT
@@ -158,7 +153,7 @@ class LockingTransaction(CooperativeTransaction):
         return True
 
     def _check_script(self, session: WriteSession) -> None:
-        if not self.takes_locks:
+        if not self.policy.locks_rows:
             super()._check_script(session)
             return
         try:

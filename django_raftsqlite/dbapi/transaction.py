@@ -31,7 +31,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, WriteSession
+from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, StepsAside, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
@@ -91,6 +91,8 @@ class Transaction(ABC):
     The node may end a snapshot that is too old. The next read or write then rebases the transaction, and COMMIT ends
     the transaction normally.
 
+    ``policy`` is the only record of the transaction's mode.
+
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``allowance``
     limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
     functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
@@ -98,15 +100,13 @@ class Transaction(ABC):
     ends the waits of the current statement, and the executor restarts it for the next.
     """
 
-    takes_locks = False
-
     def __init__(
         self,
         node: Node,
         readers: Readers,
         deadline: Deadline,
         *,
-        mode: Mode = Mode.DEFERRED,
+        policy: Policy = POLICIES[Mode.DEFERRED],
         implicit: bool = False,
         allowance: Allowance | None = None,
         fences: Sequence[Fence] = (),
@@ -120,7 +120,7 @@ class Transaction(ABC):
         self._seed = secrets.randbits(63)
         self._id = f"{self._seed & 0xFFFFFFFF:08x}"
         self._began = monotonic()
-        self.mode = mode
+        self.policy = policy
         self._fences = fences
         self.reader: Reader | None = None
         self.base: Base | None = None
@@ -148,12 +148,7 @@ class Transaction(ABC):
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
         if self.policy.reads_take_turn:
-            self.lock()
-
-    @property
-    def policy(self) -> Policy:
-        """How the transaction's mode shares the turn."""
-        return POLICIES[self.mode]
+            self._allowance = self._idling_longer()
 
     @property
     def state(self) -> State:
@@ -201,8 +196,7 @@ class Transaction(ABC):
 
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
-        self.mode = Mode.IMMEDIATE
-        self._allow(Allowance(idle=inf))
+        self._follow(self.policy.keeping_turn(has_begun=self.session is not None), Allowance(idle=inf))
 
     def lock(self) -> None:
         """Let the transaction keep the write lease while idle, instead of yielding to waiting writers.
@@ -210,17 +204,26 @@ class Transaction(ABC):
         The application has requested a lock, as with ``select_for_update()``, and so does not expect to have to
         retry.
         """
-        idle = 0.0 if self._node.config.fixed_lease_timeout else self.deadline.limits.statement
-        self._allow(self._allowance.staying()._replace(idle=max(idle, self._allowance.idle)))
+        self._follow(self.policy.staying(), self._idling_longer())
 
-    def _allow(self, allowance: Allowance) -> None:
-        if allowance == self._allowance:
+    def _idling_longer(self) -> Allowance:
+        idle = 0.0 if self._node.config.fixed_lease_timeout else self.deadline.limits.statement
+        return self._allowance._replace(idle=max(idle, self._allowance.idle))
+
+    def _allowance_for_host(self) -> Allowance:
+        if self.policy.steps_aside is StepsAside.NEVER:
+            return self._allowance.staying()
+        return self._allowance._replace(steps_aside=self.policy.steps_aside)
+
+    def _follow(self, policy: Policy, allowance: Allowance) -> None:
+        """Change the policy and the time limits, and tell the host."""
+        if (policy, allowance) == (self.policy, self._allowance):
             return
-        self._allowance = allowance
+        self.policy, self._allowance = policy, allowance
         if self.session is None:
             return
         try:
-            self.session.allow(allowance)
+            self.session.allow(self._allowance_for_host())
         except (LeaseLost, HostLost):
             pass  # The next statement begins another session, with this allowance.
         except BaseException as error:
@@ -333,7 +336,7 @@ class Transaction(ABC):
 
     def _begin_at_once(self) -> WriteSession:
         """Begin a session for a SELECT with NOWAIT, which concerns only rows if the transaction locks rows."""
-        if not self.takes_locks:
+        if not self.policy.locks_rows:
             return self._request_turn(self._timeout, nowait=True)
         try:
             return self._request_turn(self._timeout)
@@ -352,7 +355,7 @@ class Transaction(ABC):
                     reason=self._reason,
                     timeout=timeout,
                     nowait=nowait,
-                    allowance=self._allowance,
+                    allowance=self._allowance_for_host(),
                     author=author,
                 )
             except Ended as error:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import django_raftsqlite
-from django_raftsqlite.dbapi.waiting.modes import Mode
+from django_raftsqlite.dbapi.waiting.modes import POLICIES, Mode
 from django_raftsqlite.exceptions import LeaseTimeout, OperationalError
 from django_raftsqlite.node.api import NodeConfig
 
@@ -33,7 +33,7 @@ def write(way, sql):
         begin, connection.read_committed = WAYS[way]
         connection.relax_immediate()
         connection.execute(begin)
-        assert connection.transaction is None or connection.transaction.mode is way
+        assert connection.transaction is None or connection.transaction.policy == POLICIES[way]
         connection.execute(sql)
 
     return act

@@ -36,6 +36,17 @@ class Policy(NamedTuple):
     checks_reads: bool
     exclusive: bool
 
+    def staying(self) -> Policy:
+        """Return the policy of a transaction that no longer steps aside."""
+        return self._replace(steps_aside=StepsAside.NEVER)
+
+    def keeping_turn(self, *, has_begun: bool) -> Policy:
+        """Return the policy after ``keep_turn()``. A transaction that ``has_begun`` to lock rows goes on doing so."""
+        immediate = POLICIES[Mode.IMMEDIATE]
+        if has_begun:
+            return immediate._replace(locks_rows=self.locks_rows, checks_reads=self.checks_reads)
+        return immediate
+
 
 # fmt: off
 POLICIES = {

@@ -8,7 +8,7 @@ import pytest
 from django.db import connection
 
 from django_raftsqlite.base import DatabaseWrapper
-from django_raftsqlite.dbapi.waiting.modes import Mode
+from django_raftsqlite.dbapi.waiting.modes import POLICIES, Mode
 
 READ_COMMITTED = {"isolation_level": "read committed"}
 
@@ -29,7 +29,7 @@ def opened(options: dict[str, str]) -> closing[DatabaseWrapper]:
 def test_the_word_is_relaxed_unless_the_settings_ask_for_it_or_for_serializable(database, options, word, mode):
     with opened(options) as wrapper, wrapper.cursor() as cursor:
         cursor.execute(f"BEGIN {word}")
-        assert wrapper.connection.transaction.mode is mode
+        assert wrapper.connection.transaction.policy == POLICIES[mode]
 
 
 def test_a_migration_keeps_its_barrier_after_a_library_has_changed_the_mode(database):
