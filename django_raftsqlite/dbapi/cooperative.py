@@ -15,21 +15,30 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.protocols import LOCK_SEGMENTS_SINCE
-from ..common.shortages import log_shortage
-from ..exceptions import CommitOutcomeUnknown, Error, HostLost
+from ..exceptions import CommitOutcomeUnknown, Error, HostLost, TransactionConflict
 from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
-from ..sqlite.entry import Parameters, Result, RowClaimChange, RowLock, Statement, result_digest
+from ..sqlite.entry import Parameters, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import Held, Holder, Segments, for_record, grouped, publication
+from ..sqlite.replay.row_locks import (
+    COUNT_PUBLISHED,
+    Held,
+    Holder,
+    Segments,
+    for_record,
+    grouped,
+    publication,
+    published_keys,
+)
 from ..sqlite.tables import read_protocol
 from ..sqlite.text import shortened
 from .freshness import expire_barriers
 from .pinning import Pins, reservation
+from .published_locks import PublishedLocks, locks_of
 from .reading import Readers
-from .row_claim import RETRY_SECONDS, RowClaim, still_locked
 from .script import Step
 from .transaction import State, Transaction
 from .waiting.deadline import Deadline
+from .waiting.row_claim import RETRY_SECONDS, still_locked
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
@@ -39,6 +48,9 @@ BRIEF_SECONDS = 0.025
 Such code pauses only when the processors are busy, and stepping aside would then add to their work.
 """
 TOO_LARGE = "its statements or rows exceed 64 MiB"
+WORK_UNIT = 100
+"""The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
+_STATEMENT_WORK = 10
 
 
 @dataclass(slots=True)
@@ -47,7 +59,7 @@ class Pause:
 
     - ``pins`` has the ids to reserve.
     - ``doubt`` is the reason, if any, why the transaction should rather keep the turn.
-    - ``held``, ``segments`` and ``work`` go into the record of row locks.
+    - ``held`` and ``segments`` go into the record of row locks.
     - ``checks`` run on the state without the transaction, and the script then expects their results.
     - ``rewrite`` changes the script after all that has succeeded.
     """
@@ -56,7 +68,6 @@ class Pause:
     held: Held
     segments: Segments = field(default_factory=dict)
     doubt: str = ""
-    work: int = 0
     checks: Sequence[Step] = ()
     rewrite: Callable[[], object] = lambda: None
 
@@ -71,6 +82,9 @@ class CooperativeTransaction(Transaction):
     The next statement rebases the transaction, which must then return the same ids for its new rows. So a turn ends
     with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
     their ids. The same COMMIT publishes the row locks that the transaction holds or awaits.
+
+    If its policy ``locks_rows``, other writers then wait for its rows. Safety does not rest on the locks: a rebase
+    checks that they are still published, and that each write changes the same rows in the same way.
 
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
     has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an exclusive mode
@@ -99,8 +113,9 @@ class CooperativeTransaction(Transaction):
         self._must_stay = must_stay
         self._thread = "", ""
         self._first_turn = -inf
-        self._claim: RowClaim | None = None
-        self._published: Holder | None = None
+        self._locks = PublishedLocks(node, self._id)
+        self._work = 0
+        self._row_waits = 0  # of the current statement
         self._has_segments = False  # whether the cluster's protocol has segments, as last read
 
     @property
@@ -121,7 +136,9 @@ class CooperativeTransaction(Transaction):
         watcher = self._node.watcher
         watcher.watch(self._id, self.step_aside, at_once=self._steps_aside_soon)
         exclusive = self.policy.exclusive and self._patient
-        author = super()._author()._replace(watcher=watcher.id, exclusive=exclusive)
+        author = (
+            super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows, exclusive=exclusive)
+        )
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
 
@@ -132,26 +149,83 @@ class CooperativeTransaction(Transaction):
 
     def _saw_the_newest(self) -> bool:
         # After a step aside, the session's base belongs to the reservation of ids, not to the script.
-        return self.state is not State.STEPPED_ASIDE and self._claim is None and super()._saw_the_newest()
+        return self.state is not State.STEPPED_ASIDE and not self._locks.is_claimed and super()._saw_the_newest()
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
         if self.state is State.STEPPED_ASIDE:
             raise LeaseLost("the transaction has stepped aside")
-        release = None if self._claim is None else RowClaimChange(self._id, keep=False)
+        release = self._locks.claim_change(keep=False)
         session.commit(statements, timeout=self._timeout, fences=self._fences, row_claim=release)
-        self._close_claim(released=True)
+        self._locks.close(released=True)
 
     def _leave(self, *, undo: bool) -> None:
         self._node.watcher.forget(self._id)
         try:
             super()._leave(undo=undo)
         finally:
-            self._close_claim(released=False)
+            self._locks.close(released=False)
 
-    def _close_claim(self, *, released: bool) -> None:
-        claim, self._claim = self._claim, None
-        if claim is not None:
-            claim.close(released=released)
+    # ---- the locks of the statements
+
+    def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
+        self._row_waits = 0
+        try:
+            return super().execute(sql, parameters, **options)
+        finally:
+            if self._row_waits:
+                self._release_unneeded()
+
+    def rollback_to(self, name: str) -> None:
+        super().rollback_to(name)
+        if self._locks.truncate(self._savepoints[-1].mark):
+            self._release_unneeded()
+
+    def _release_unneeded(self) -> None:
+        """Publish the locks anew if others may be waiting for one that the transaction no longer needs."""
+        if self.policy.locks_rows and self._locks.exceed(self._net):
+            self.step_aside(Urgency.IF_SAFE)
+
+    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
+        if isinstance(outcome, StatementError) and self.policy.locks_rows:
+            self._script.add(step)  # scratch has undone the whole statement, even with OR FAIL
+            return
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            step.footprint = outcome.footprint
+            self._add_work(max(len(step.footprint.locks), outcome.rowcount))
+        super()._record_write(step, outcome)
+        if step.footprint.locks:
+            self._script.note_locks()
+
+    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
+        super()._record_read(statement, outcome)
+        if isinstance(outcome, Result) and outcome.footprint is not None:
+            if outcome.footprint.locks and not (self._locks.record and self._locks.record.is_admitted):
+                self._script.note_locks()
+            self._add_work(len(outcome.footprint.locks))
+            self._net.append(Step(statement, sent=False, footprint=outcome.footprint))
+
+    def _add_work(self, rows: int) -> None:
+        if self.policy.locks_rows:
+            self._work += _STATEMENT_WORK + rows
+
+    def _must_compare_reads(self) -> bool:
+        """Return whether a rebase onto another state must compare the results of the reads."""
+        return True
+
+    def _check_script(self, session: WriteSession) -> None:
+        if not self.policy.locks_rows:
+            super()._check_script(session)
+            return
+        try:
+            self._script.check(session, reads=session.base != self._script_base and self._must_compare_reads())
+        except RowLocked as blocked:
+            raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
+        except TransactionConflict as conflict:
+            if self._script.failed == COUNT_PUBLISHED:
+                raise _conflict("its row locks expired while its process was stalled or cut off") from conflict
+            raise
+
+    # ---- a pause
 
     def step_aside(self, at_least: Urgency = Urgency.NONE) -> None:
         """Release the turn if the host wants that, unless another thread is running a statement.
@@ -179,7 +253,7 @@ class CooperativeTransaction(Transaction):
             pause = self._plan_pause(session, ())
             why = "" if urgency is Urgency.NOW else pause.doubt
         if not why:
-            if self._start_claim(pause):
+            if not (pause.held or pause.segments) or self._locks.claim():
                 self._end_turn(session, pause)
             else:
                 session.allow(self._allowance_for_host())  # the host asks again
@@ -200,34 +274,39 @@ class CooperativeTransaction(Transaction):
 
     def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
         """Prepare the end of the turn. ``granted`` holds the locks of a statement that must wait for another."""
+        if self.policy.locks_rows:
+            return self._plan_locks(session, granted)
         # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
         pins = self.new_rows.pins() if session.base == self._script_base else Pins()
         return Pause(pins, grouped(granted), doubt="" if pins.complete else "the ids of its rows cannot be reserved")
 
+    def _plan_locks(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:  # noqa: ARG002
+        locks = locks_of(self._net)
+        pause = Pause(self.new_rows.pins(locked=True), grouped([*locks, *granted]))
+        if locks:
+            pause.rewrite = lambda: self._script.add(self._publication_check({}))
+        return pause
+
+    def _publication_check(self, segments: Segments) -> Step:
+        keys, count = published_keys(self._id, segments)
+        return Step(Statement(COUNT_PUBLISHED, (keys,), *self._moment(), result_digest(0, Result(rows=[(count,)]))))
+
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        if not self._row_waits:
+            self._add_work(len(blocked.granted))
+        self._row_waits += 1
         if monotonic() >= (deadline := self.deadline.for_rows()):
             raise still_locked(blocked.by)
         with suppress(LeaseLost, HostLost):
             session.step_aside()
             pause = self._plan_pause(session, blocked.granted)
-            if not self._start_claim(pause, waits=True):
+            if not self._locks.claim():
                 session.rollback()
             elif self._end_turn(session, pause, blocked.wanted):
-                assert self._claim is not None
-                self._claim.wait(blocked, deadline, self._timeout)
+                self._locks.wait(blocked, deadline, self._timeout)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)
-
-    def _start_claim(self, pause: Pause, *, waits: bool = False) -> bool:
-        """Begin to renew the record of row locks, if the pause needs one. Return False if no thread is available."""
-        if self._claim is None and (pause.held or pause.segments or waits):
-            try:
-                self._claim = RowClaim(self._node, self._id)
-            except RuntimeError as error:
-                log_shortage("a row lock", error)
-                return False
-        return True
 
     def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
         """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
@@ -236,17 +315,17 @@ class CooperativeTransaction(Transaction):
             self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
             writes = [each for table, highest in pause.pins.highest().items() for each in reservation(table, highest)]
-            holder = None if self._claim is None else self._holder(session, pause, wanted)
+            holder = self._holder(session, pause, wanted) if self._locks.is_claimed else None
             if holder is not None:
-                writes += publication(self._id, holder, self._published)
+                writes += publication(self._id, holder, self._locks.record)
             # A transaction that takes locks forgets its reads next, so even an empty COMMIT must confirm their base.
             if (writes or self.policy.locks_rows) and not self._commit_instead(session, pause.checks, writes):
                 return False
         finally:
             session.rollback()
-        self._published = holder
         pause.pins.rewrite()
         pause.rewrite()
+        self._locks.published(holder, pause.held, self._net)
         return True
 
     def _holder(self, session: WriteSession, pause: Pause, wanted: RowLock | None) -> Holder:
@@ -261,7 +340,7 @@ class CooperativeTransaction(Transaction):
             *self._thread,
             time.time() - (monotonic() - self._began),
             shortened(self._latest),
-            pause.work if is_new else 0,
+            self._work // WORK_UNIT if is_new else 0,
             segments,
         )
 
@@ -276,7 +355,7 @@ class CooperativeTransaction(Transaction):
         """Undo the transaction on scratch, and commit ``writes`` on the same base. Return whether that is certain."""
         # The writes expect no result, since the records that they replace may expire without a change of the base.
         statements = [Statement(*each, *self._moment()) for each in writes]
-        claim = None if self._claim is None else RowClaimChange(self._id, keep=True)
+        claim = self._locks.claim_change(keep=True)
 
         def commit() -> None:
             outcomes = session.repeat([*(check.statement for check in checks), *statements])
@@ -307,3 +386,7 @@ class CooperativeTransaction(Transaction):
                     return False
             else:
                 return True
+
+
+def _conflict(why: str) -> TransactionConflict:
+    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")

@@ -42,7 +42,7 @@ from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
 from .iterating.unwritten import read_from_file
 from .literals import MAX_PARAMETERS, with_literals
-from .read_committed import LockingTransaction, ReadCommittedTransaction
+from .read_committed import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
@@ -586,8 +586,7 @@ class Executor:
 
     def _new(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         policy = POLICIES[mode]
-        locking = LockingTransaction if policy.checks_reads else ReadCommittedTransaction
-        kind = locking if policy.locks_rows else CooperativeTransaction
+        kind = CooperativeTransaction if policy.checks_reads else ReadCommittedTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
         return kind(self._node, self._readers, deadline, policy=policy, **options)
 

@@ -14,9 +14,10 @@ from django.db import connection, transaction
 from django.db.models import F
 
 from django_raftsqlite import TransactionConflict
-from django_raftsqlite.dbapi import read_committed, row_claim
+from django_raftsqlite.dbapi import cooperative, read_committed
 from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.dbapi.settling import merging, parts
+from django_raftsqlite.dbapi.waiting import row_claim
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 
@@ -47,7 +48,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (parts, "FREEZE_AT", random.choice([1, 3, 500])),
         (merging, "MAX_ROWS", random.choice([2, 100])),
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
-        (read_committed, "WORK_UNIT", random.choice([1, 100])),
+        (cooperative, "WORK_UNIT", random.choice([1, 100])),
         (read_committed, "JOB_WORK", 1),
         (row_locks, "MAX_KEYS", random.choice([1, 1000])),
         (row_claim, "DEADLOCK_SECONDS", 0.05),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from unittest import mock
 
-from django_raftsqlite.dbapi.read_committed import LockingTransaction
+from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.settling import parts
 
 from .scripted import scripted
@@ -20,7 +20,7 @@ CYCLE_SECONDS = 3 * RETURN_SECONDS + 0.3
 @contextmanager
 def with_slow_returns(**settings):
     """Yield a cluster on which a transaction with a few rows is large, and takes a while to return."""
-    check = LockingTransaction._check_script
+    check = CooperativeTransaction._check_script
 
     def slowly(transaction, session):
         check(transaction, session)
@@ -28,7 +28,7 @@ def with_slow_returns(**settings):
 
     with (
         mock.patch.object(parts, "FREEZE_AT", 5),
-        mock.patch.object(LockingTransaction, "_check_script", slowly),
+        mock.patch.object(CooperativeTransaction, "_check_script", slowly),
         scripted(**settings) as cluster,
     ):
         yield cluster

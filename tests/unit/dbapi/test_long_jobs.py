@@ -7,10 +7,10 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from django_raftsqlite.dbapi import cooperative, row_claim, script
+from django_raftsqlite.dbapi import cooperative, script
 from django_raftsqlite.dbapi.settling import pace, parts
 from django_raftsqlite.dbapi.transaction import State
-from django_raftsqlite.dbapi.waiting import warning
+from django_raftsqlite.dbapi.waiting import row_claim, warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
 from django_raftsqlite.node.apply.session import LocalSession

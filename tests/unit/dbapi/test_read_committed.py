@@ -10,10 +10,10 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import read_committed, row_claim, transaction
+from django_raftsqlite.dbapi import read_committed, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.dbapi.transaction import State
-from django_raftsqlite.dbapi.waiting import deadline
+from django_raftsqlite.dbapi.waiting import deadline, row_claim
 from django_raftsqlite.exceptions import (
     IntegrityError,
     LeaseTimeout,
@@ -707,7 +707,9 @@ def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(
 
 def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_writer(site, monkeypatch):
     wakes = threading.Event()
-    monkeypatch.setattr("django_raftsqlite.dbapi.row_claim.RowClaim._next_entry", lambda *_: wakes.wait(scaled(5)))
+    monkeypatch.setattr(
+        "django_raftsqlite.dbapi.waiting.row_claim.RowClaim._next_entry", lambda *_: wakes.wait(scaled(5))
+    )
     renaming = site.begin("UPDATE item SET name = 'x' WHERE id = 1")
     waiter = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('a')")
     renaming.commit()

@@ -6,14 +6,14 @@ import threading
 import time
 from contextlib import suppress
 
-from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages, start_thread
-from ..exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Ended, Node, RowLocked
-from ..sqlite.errors import StatementError
-from ..sqlite.replay.locks import LockAction
-from ..sqlite.replay.row_locks import CHANGED, claim_request, deadlock, describe, read_holders, waits_for
-from .errors import borrowed
+from ...common.clock import monotonic
+from ...common.shortages import outlives_shortages, start_thread
+from ...exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Unavailable
+from ...node.api import Ended, Node, RowLocked
+from ...sqlite.errors import StatementError
+from ...sqlite.replay.locks import LockAction
+from ...sqlite.replay.row_locks import CHANGED, claim_request, deadlock, describe, read_holders, waits_for
+from ..errors import borrowed
 
 RENEW_SECONDS = 0.5
 """The pause between renewals. What remains of the locks' lease is the longest stall that they survive."""
