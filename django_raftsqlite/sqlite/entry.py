@@ -108,7 +108,8 @@ class Pinned(NamedTuple):
     """A write that names its rows: a VALUES clause with ``width`` columns between the SQL ``before`` and ``after``.
 
     ``values`` holds those of all rows. If ``key_width`` is not 0, so many columns name a row, and SQLite chooses the
-    order of the rows.
+    order of the rows. ``single`` is SQL for one row's values, which finds the row by its key. Rows go ``one_by_one``
+    if SQLite might scan the table for several.
     """
 
     before: str
@@ -116,6 +117,8 @@ class Pinned(NamedTuple):
     width: int
     key_width: int
     values: Sequence[SQLiteValue]
+    single: str = ""
+    one_by_one: bool = False
 
 
 class RowNames(NamedTuple):
@@ -134,6 +137,7 @@ class Footprint(NamedTuple):
       rows are unchanged. ``referring`` then holds the rows that got a reference to a parent.
     - ``doubt`` says why the statement might give another result although its locks were held.
     - ``abridged`` means that the statement has locked tables only because nobody asked for its many rows.
+    - ``written`` has the table, key and hash of each row that a quick write left. A deleted row's hash is empty.
     """
 
     locks: Sequence[RowLock] = ()
@@ -144,6 +148,7 @@ class Footprint(NamedTuple):
     referring: Sequence[RowNames] = ()
     doubt: str = ""
     abridged: bool = False
+    written: Sequence[tuple[str, Sequence[SQLiteValue], bytes]] = ()
 
 
 @dataclass(slots=True)

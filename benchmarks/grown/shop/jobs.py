@@ -74,10 +74,18 @@ def migrate_data() -> None:
         migration.apply(ProjectState(), editor)
 
 
+def delete_customers() -> None:
+    """Delete the customers with the most orders, whose orders, lines and events lie all over their tables."""
+    with adding(-1000, customers.all()), transaction.atomic():
+        for customer in customers.order_by("pk")[:1000]:
+            customer.delete()
+
+
 JOBS: dict[str, Callable[[], None]] = {
     "job: 10,000 saves": partial(save_events, 10_000),
     "job: 3,000 update_or_create": update_from_a_feed,
     "job: 2,000 orders with lines, in a savepoint": import_orders,
     "job: bulk_create of 50,000": create_events_in_bulk,
     "job: RunPython of 8,000 rows, atomic by itself": migrate_data,
+    "job: 1,000 deletes with cascades": delete_customers,
 }

@@ -8,6 +8,7 @@ from itertools import chain, groupby
 
 from ...sqlite.entry import Pinned, Result, SQLiteValue, Statement, result_digest
 from ...sqlite.sql.table_keys import values_clause
+from ...sqlite.text import target_table
 
 MAX_ROWS = 500
 MAX_PARAMETERS = 4000
@@ -18,15 +19,19 @@ def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
     """Yield statements that make the changes of some writes, each given with its quick pinned form.
 
     The rows keep their order wherever it can matter, since such a write is pinned as an INSERT or an upsert. The
-    values hold all that each write's clock and seed have decided.
+    values hold all that each write's clock and seed have decided. A quick write depends on no other table, so each
+    table's writes become neighbours.
     """
-    for _, group in groupby(writes, lambda write: write[1][:4]):
+    by_table: dict[str, list[tuple[Statement, Pinned]]] = {}
+    for write in writes:
+        by_table.setdefault(target_table(write[1].before), []).append(write)
+    for _, group in groupby(chain.from_iterable(by_table.values()), lambda write: write[1][:4]):
         neighbours = list(group)
         first, shape = neighbours[0]
         values = [*chain.from_iterable(pinned.values for _, pinned in neighbours)]
         if shape.key_width:
             values = _last_of_each_row(values, shape)
-        size = shape.width * max(min(MAX_ROWS, MAX_PARAMETERS // shape.width), 1)
+        size = shape.width * (1 if shape.one_by_one else max(min(MAX_ROWS, MAX_PARAMETERS // shape.width), 1))
         for start in range(0, len(values), size):
             yield pinned_statement(first._replace(counts=None), shape, values[start : start + size])
 
@@ -34,6 +39,8 @@ def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
 def pinned_statement(original: Statement, shape: Pinned, values: Sequence[SQLiteValue]) -> Statement:
     """Return the statement that writes some rows' ``values``, with the clock and seed of the ``original``."""
     sql, expect = _text_and_result(shape.before, shape.after, shape.width, len(values) // shape.width)
+    if shape.single and len(values) == shape.width:
+        sql = shape.single
     return original._replace(sql=sql, parameters=values, expect=expect)
 
 

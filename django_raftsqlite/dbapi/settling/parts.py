@@ -10,9 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby
+from typing import cast
 
-from ...sqlite.entry import Footprint, Row, RowNames, Statement, pack, statement_to_builtins
-from ...sqlite.trial.settled import HASH_ROWS, WRITE_ROWS, WRITTEN, statements_of
+import apsw
+
+from ...exceptions import InternalError, TransactionConflict
+from ...sqlite.entry import Footprint, Result, Row, RowNames, Statement, pack, statement_to_builtins, unpack
+from ...sqlite.errors import StatementError
+from ...sqlite.trial.settled import HASH_ROWS, MISWRITTEN, WRITE_ROWS, WRITTEN, joint_hash, statements_of
 from ..script import Step
 from .frozen_locks import FrozenLocks, PartSegments
 from .merging import merged, pinned_statement
@@ -25,13 +30,36 @@ _FORGOTTEN = Footprint(quick=True)
 
 @dataclass(slots=True, eq=False)
 class MergedWrites(Step):
-    """Neighbouring writes that a return repeats with one command."""
+    """Neighbouring writes that a return repeats with one command.
+
+    The first return also compares the rows with those that the original writes left. A COMMIT follows a return.
+    """
+
+    @property
+    def _parameters(self) -> Sequence[bytes]:
+        return cast("Sequence[bytes]", self.statement.parameters)
 
     def to_commit(self) -> Iterable[Statement]:
-        match self.statement.parameters:
-            case [bytes(statements), _]:
-                return statements_of(statements)
-        raise AssertionError
+        return statements_of(self._parameters[0])
+
+    def same(self, outcome: Result | StatementError) -> bool:
+        """Return whether the writes ran as expected. Raise InternalError if they differ from their originals."""
+        statements, referring, original = self._parameters
+        if isinstance(outcome, Result) and outcome.rowcount == MISWRITTEN:
+            tables = ", ".join(table for table, *_ in unpack(unpack(original)[0]))
+            raise InternalError(
+                f"the transaction was rolled back: its writes to {tables} left other rows when they were repeated."
+                " This is a bug in django-raftsqlite: please report it, with the tables' definitions and the"
+                " statements. Until then, call connection.connection.keep_turn() before the transaction's first query"
+            )
+        if original and isinstance(outcome, StatementError) and outcome.code == apsw.SQLITE_CONSTRAINT_UNIQUE:
+            raise TransactionConflict(  # either the order of its rows is wrong, or another writer has passed a lock
+                f"the transaction was rolled back: its writes failed when they were repeated ({outcome}); it can be"
+                " retried as a whole. If this recurs, it is a bug in django-raftsqlite: please report it"
+            )
+        if same := Step.same(self, outcome):
+            self.statement = self.statement._replace(parameters=(statements, referring, None))
+        return same
 
 
 @dataclass(slots=True, eq=False)
@@ -109,9 +137,22 @@ def _writes(steps: list[Step]) -> Iterator[Step]:
         if not quick:
             yield from map(_pinned_if_possible, neighbours)
         elif writes := [(step.statement, step.footprint.pinned) for step in neighbours if step.footprint.pinned]:
+            original = _original([step.footprint for step in neighbours])
             statements = pack([*map(statement_to_builtins, merged(writes))])
             referring = pack(_joined(names for step in neighbours for names in step.footprint.referring))
-            yield MergedWrites(Statement(WRITE_ROWS, (statements, referring), 0, 0, WRITTEN))
+            yield MergedWrites(Statement(WRITE_ROWS, (statements, referring, original), 0, 0, WRITTEN))
+
+
+def _original(footprints: list[Footprint]) -> bytes:
+    """Return what some quick writes did when they first ran, as :data:`WRITE_ROWS` takes it."""
+    tables: dict[str, dict[Row, bytes]] = {}
+    count = 0
+    for each in footprints:
+        for table, key, hashed in each.written:
+            tables.setdefault(table, {})[tuple(key)] = hashed
+        count += len(each.written) or (len(each.pinned.values) // each.pinned.width if each.pinned else 0)  # notices
+    names = [RowNames(table, list(rows)) for table, rows in tables.items()]
+    return pack((pack(names), joint_hash(each for rows in tables.values() for each in rows.values()), count))
 
 
 def _pinned_if_possible(step: Step) -> Step:

@@ -71,7 +71,6 @@ class Connection(UnhookedConnection):
 
 WRITER_CACHE_KIB = 16_000
 """The page cache of a writer. With SQLite's default, a bulk write reads and rewrites an index page for each row."""
-_KEPT_CACHE_BYTES = 4_000_000
 
 IN_WAL_MODE = b"\2\2"
 """Bytes 18 and 19 of a database file in WAL mode (https://sqlite.org/fileformat.html)."""
@@ -147,12 +146,6 @@ def open_writer(
         connection.close()
         raise
     return _set_up(connection, registrars, applies=applies)
-
-
-def trim_cache(writer: Connection) -> None:
-    """Free a writer's page cache between transactions, if it has grown large."""
-    if writer.status(apsw.SQLITE_DBSTATUS_CACHE_USED)[0] > _KEPT_CACHE_BYTES:
-        writer.release_memory()
 
 
 def keep_wal(connection: Connection, *, keep: bool) -> None:

@@ -4,7 +4,8 @@
 - ``wal`` checkpoints, syncs, truncates and repairs the WAL.
 - ``foreign_writes`` detects that another program has written to the file.
 - ``clean_stop`` merges the WAL into the file when a node stops, and identifies that file at the next start.
-- ``readers`` is the pool of read-only connections, to which ``page_cache`` lends memory for large joins.
+- ``readers`` is the pool of read-only connections.
+- ``page_cache`` lends memory to a reader for a large join, and to a writer for a large job.
 - ``copying`` makes and reads consistent copies of the file.
 - ``content`` hashes all rows and the schema, so that nodes can compare their databases.
 - ``overlay`` is a copy-on-write view of the database, for rehearsing writes.

@@ -1,4 +1,4 @@
-"""Lends a large page cache to the few SELECTs that need one.
+"""Lends a large page cache to the few SELECTs and jobs that need one.
 
 Each reader has its own cache of 2 MB, in which a large join loses its pages before it needs them again. A worker has
 too many readers to enlarge them all, so the process has two large caches, each lent for one statement at a time.
@@ -16,6 +16,8 @@ from typing import Any, Final
 import apsw
 
 from ...common.heap import trim_heap
+from ...common.memory import memory_limit
+from ..determinism.connections import WRITER_CACHE_KIB
 from ..text import traits
 
 SMALL_KIB: Final = 2000
@@ -27,6 +29,11 @@ _FEW_PAGES: Final = 750
 _REVISITS: Final = re.compile(r"\bJOIN\b|\(\s*SELECT\b|\bGROUP BY\b", re.IGNORECASE)
 """The signs that a statement may need a page twice. A plain scan is quicker in a small cache."""
 _STATEMENTS_KEPT: Final = 10_000
+JOB_KIB: Final = 400_000
+"""The most that a writer's cache holds during a job. Only one of a node's two writers works at a time."""
+JOB_SHARE: Final = 1 / 8
+"""The most that it takes of the memory that the process can get."""
+_KEPT_BYTES: Final = 4_000_000
 
 # All threads share these without a lock, by atomic operations, since the garbage collector also ends loans.
 _free = list(LARGE_KIB)
@@ -86,3 +93,34 @@ class PageCache:
                 trim_heap()  # or the arena of each thread would keep a large cache's pages
             self._loan()
             self._loan = None
+
+
+class WriterCache:
+    """The cache of scratch, or of the apply connection. The thread that uses the connection owns it.
+
+    If the changed pages outgrow the cache, SQLite *spills* them to the WAL. A job whose rows are scattered would then
+    write the same pages many times, and again at each return.
+    """
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._is_large = False
+        self._large_kib = max(min(JOB_KIB, int(memory_limit() * JOB_SHARE) // 1024), WRITER_CACHE_KIB)
+
+    def grow_if_spilled(self) -> None:
+        """Enlarge the cache until :meth:`end`, if the transaction has outgrown it."""
+        if not self._is_large and self._connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL)[0]:
+            self._is_large = True
+            self._connection.pragma("cache_size", -self._large_kib)
+
+    def end(self) -> bool:
+        """Free a large cache's memory after a transaction. Return whether the transaction has spilled."""
+        connection = self._connection
+        if connection.status(apsw.SQLITE_DBSTATUS_CACHE_USED)[0] > _KEPT_BYTES:
+            connection.release_memory()
+        if self._is_large:
+            with suppress(apsw.Error):  # an interrupt came late; the next transaction's end tries again
+                connection.pragma("cache_size", -WRITER_CACHE_KIB)
+                self._is_large = False
+            trim_heap()  # the other writer's thread has another arena
+        return connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL, True)[0] > 0

@@ -11,7 +11,7 @@ import apsw
 
 from ...common.protocols import BOUNDED_SINCE, COUNTS_SINCE, ORPHANS_SINCE, REPEATED_SINCE, TRIED_SINCE
 from ..determinism.capabilities import c_functions_of_statement
-from ..determinism.connections import Connection, trim_cache
+from ..determinism.connections import Connection
 from ..entry import (
     SEEN_BYTES,
     Answer,
@@ -27,6 +27,7 @@ from ..entry import (
     result_digest,
 )
 from ..errors import Damaged, NodeFault, StatementError
+from ..file.page_cache import WriterCache
 from ..sql.pragmas import STATE, StatePragmas
 from ..tables import announce_statistics
 from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
@@ -103,6 +104,7 @@ class TransactionRunner:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._recorder = Recorder(connection)
+        self._cache = WriterCache(connection)
         self._inserts = Inserts(connection)
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
@@ -142,7 +144,7 @@ class TransactionRunner:
 
     def commit(self) -> None:
         self._connection.execute("COMMIT")
-        trim_cache(self._connection)
+        self._cache.end()
         self._pragmas.transaction_ended()
 
     def abandon(self) -> None:
@@ -150,6 +152,7 @@ class TransactionRunner:
         self._recorder.stop()
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
+        self._cache.end()
         self._pragmas.transaction_ended()
         self._rowids.forget()
         if self._changed_schema:
@@ -356,6 +359,8 @@ class TransactionRunner:
         rowcounts: list[int] = []
         autocommit = transaction.base is None and len(transaction.statements) == 1
         for statement in transaction.statements:
+            if transaction.row_claim is not None:
+                self._cache.grow_if_spilled()
             seen: Result | StatementError
             try:
                 seen = self._run_statement(position, statement, suspected)

@@ -16,12 +16,14 @@ from ..entry import Row, SQLiteValue, pack
 from ..service_tables import INVERTED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 
-_UNIQUE_INDEXES = 'SELECT name, origin, partial FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
+_UNIQUE_INDEXES = 'SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
+_COUNTED_ROWS = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ? COLLATE NOCASE"
 _ACTING_CHILDREN = """
     SELECT 1 FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS reference
     WHERE child.type = 'table' AND (child.sql LIKE '%ON%DELETE%' OR child.sql LIKE '%ON%UPDATE%')
     AND reference."table" = ? COLLATE NOCASE AND (on_delete, on_update) <> ('NO ACTION', 'NO ACTION') LIMIT 1
 """
+_FEW_ROWS = 500  # SQLite scans a table for a list of keys if its statistics count fewer than about 100 rows
 
 
 class Unique(NamedTuple):
@@ -52,6 +54,8 @@ class TableKeys:
     - ``unique_columns`` are those whose change can make a row collide with another.
     - ``is_plain`` says that the table has no triggers, no ON CONFLICT clause, and only deferred foreign keys.
     - ``cascades`` says that a foreign key acts at once if a row is deleted, or if a unique value changes.
+    - ``may_scan`` says that SQLite might not use the whole key for a list of rows. The key has several columns, or
+      the statistics call the table tiny, which it may no longer be.
     """
 
     name: str
@@ -69,6 +73,7 @@ class TableKeys:
     has_immediate_parents: bool
     is_plain: bool
     cascades: bool
+    may_scan: bool
 
     def is_isolated(self, *, rekeys: bool) -> bool:
         """Return whether a write depends on no rows but its own. One that ``rekeys`` deletes or changes a key."""
@@ -91,10 +96,10 @@ class TableKeys:
         """Return the values of some columns of a row."""
         return tuple([row[self.columns.index(column)] for column in columns])
 
-    def among(self, rows: int) -> str:
-        """Return a condition for so many rows, whose names are the parameters."""
-        key = self.identity.expressions
-        return f"({', '.join(key)}) IN (SELECT * FROM ({values_clause(rows, len(key))}))"
+    @cached_property
+    def by_key(self) -> str:
+        """A condition for the row that the first parameters name. SQLite plans it without the statistics."""
+        return " AND ".join(f"{column} = ?{number}" for number, column in enumerate(self.identity.expressions, 1))
 
     @cached_property
     def select(self) -> str:
@@ -133,16 +138,18 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
     described = query("SELECT name, pk FROM pragma_table_info(?)")
     columns = [quoted(name) for name, _ in described]
-    identity, uniques, unique_columns = None, [], set[str]()
-    for name, origin, partial in query(_UNIQUE_INDEXES):
+    identity, uniques = None, []
+    for name, origin in query(_UNIQUE_INDEXES):
         parts = query("SELECT name, coll FROM pragma_index_xinfo(?) WHERE key", name)
         unique = _unique(name, [(column, _key_of(connection, each)) for column, each in parts], sql_of.get(name))
         if origin == "pk" or table in NAMED_BY_UNIQUE_KEY:
             identity = unique
         else:
             uniques.append(unique)
-            indexed = {quoted(column or "") for column, _ in parts}
-            unique_columns.update(columns if partial or not indexed.issubset(columns) else indexed)
+    generated = {folded(name) for (name,) in query("SELECT name FROM pragma_table_xinfo(?) WHERE hidden")}
+    indexed = _inputs([each for unique in uniques for each in unique.expressions], generated, sql_of["TABLE"])
+    has_statistics = connection.table_exists("main", "sqlite_stat1")
+    counted = query(_COUNTED_ROWS)[0][0] if has_statistics else None
     automatic = None if identity else next((name for name, primary in described if primary), None)
     if identity is None:
         identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
@@ -168,11 +175,21 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         has_rowid=not kinds[0][0],
         has_triggers=has_triggers,
         ignores_collisions=("CONFLICT", "IGNORE") in pairwise(words),
-        unique_columns=frozenset(unique_columns),
+        unique_columns=frozenset(quoted(name) for name, _ in described if folded(name) in indexed),
         has_immediate_parents=has_immediate_parents,
         is_plain=not (has_triggers or resolves_conflicts or has_immediate_parents),
         cascades=bool(query(_ACTING_CHILDREN)),
+        may_scan=len(identity.expressions) > 1 or (counted is not None and counted < _FEW_ROWS),
     )
+
+
+def _inputs(expressions: list[str], generated: set[str], create_table: str) -> set[str]:
+    """Return the names in some expressions, and in the definitions of the ``generated`` columns that they use."""
+    names = {folded(token.name) for each in expressions for token in tokens(each)}
+    if used := names & generated:
+        definitions = [each for each in index_terms(create_table)[0] if folded(next(tokens(each)).name) in used]
+        names |= _inputs(definitions, generated - used, create_table)
+    return names
 
 
 def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:

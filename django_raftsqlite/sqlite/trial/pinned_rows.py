@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from ..entry import Footprint, Pinned, RowNames, SQLiteValue
 from ..sql.table_keys import TableKeys
 from ..text import quoted
+from .settled import row_hash
 from .touched_rows import TouchedRow, TouchedRows
 
 
@@ -36,10 +37,18 @@ def footprint(touched: TouchedRows, rowcount: int, assigned: set[int], most_para
     is_isolated = len(rows) == len(touched.rows) and table.is_isolated(rekeys=rekeys or rows[0].operation == "DELETE")
     if is_isolated and (ordered or not rekeys):
         existing = [table.identify(row.values) for row in rows if row.operation != "INSERT"]
+        written = [
+            (
+                table.name,
+                table.identify(row.values),
+                b"" if row.operation == "DELETE" else row_hash(table, row.values),
+            )
+            for row in rows
+        ]
         rows = [row for row in rows if row.replaced or row.operation != "UPDATE"]
         pinned = _pinned(table, rows, changed, ordered=ordered) if rows else None
         names = [RowNames(table.name, existing)] if existing else []
-        return Footprint(locks, digest, pinned, quick=True, existing=names, referring=referring)
+        return Footprint(locks, digest, pinned, quick=True, existing=names, referring=referring, written=written)
     pinned = _pinned(table, rows, changed or table.columns[-1:], ordered=ordered)
     if touched.is_large or len(pinned.values) > most_parameters:
         return Footprint(locks, digest, doubt=f"one statement changed many rows of {table.name}")
@@ -77,17 +86,29 @@ def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ord
     name, key, operations = quoted(table.name), table.identity.expressions, {row.operation for row in rows}
     if "DELETE" in operations:
         before = f"DELETE FROM {name} WHERE ({', '.join(key)}) IN (SELECT * FROM ("
-        return Pinned(before, "))", len(key), 0, _values(table, rows, key))
+        single = f"DELETE FROM {name} WHERE {table.by_key}"
+        return Pinned(before, "))", len(key), 0, _values(table, rows, key), single, table.may_scan)
+    stored = table.columns[table.stored]
     if "UPDATE" not in operations:
-        return _pinned_insert(table, rows, table.columns[table.stored])
-    if ordered or "INSERT" in operations:
-        assignments = ", ".join(f"{column} = excluded.{column}" for column in changed)
-        after = f" ON CONFLICT ({', '.join(key)}) DO UPDATE SET {assignments}"
-        return _pinned_insert(table, rows, table.columns[table.stored])._replace(after=after)
-    pairs = [f"{column} = _raftsqlite.column{number}" for number, column in enumerate(key + changed, 1)]
-    where = " AND ".join(f"{name}.{pair}" for pair in pairs[: len(key)])
-    before, after = f"UPDATE {name} SET {', '.join(pairs[len(key) :])} FROM (", f") AS _raftsqlite WHERE {where}"
-    return Pinned(before, after, len(pairs), len(key), _values(table, rows, key + changed))
+        return _pinned_insert(table, rows, stored)
+    upsert = (
+        f" ON CONFLICT ({', '.join(key)}) DO UPDATE SET {', '.join(f'{each} = excluded.{each}' for each in changed)}"
+    )
+    if "INSERT" in operations:
+        return _pinned_insert(table, rows, stored)._replace(after=upsert)
+    numbers = {column: number for number, column in enumerate(changed, len(key) + 1)}
+    given = {column: f"_raftsqlite.column{number}" for column, number in numbers.items()}
+    where = " AND ".join(f"{name}.{column} = _raftsqlite.column{number}" for number, column in enumerate(key, 1))
+    if ordered:  # only an INSERT keeps the order of its rows; it reads their unchanged columns from the table
+        selected = ", ".join(given.get(column, f"{name}.{column}") for column in stored)
+        before = f"INSERT INTO {name} ({', '.join(stored)}) SELECT {selected} FROM ("
+        after = f") AS _raftsqlite CROSS JOIN {name} WHERE {where}{upsert}"
+    else:
+        before = f"UPDATE {name} SET {', '.join(map(' = '.join, given.items()))} FROM ("
+        after = f") AS _raftsqlite WHERE {where}"
+    single = f"UPDATE {name} SET {', '.join(f'{each} = ?{numbers[each]}' for each in changed)} WHERE {table.by_key}"
+    values = _values(table, rows, key + changed)
+    return Pinned(before, after, len(key + changed), 0 if ordered else len(key), values, single, table.may_scan)
 
 
 def _pinned_insert(table: TableKeys, rows: list[TouchedRow], columns: list[str]) -> Pinned:

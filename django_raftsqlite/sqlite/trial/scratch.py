@@ -12,12 +12,13 @@ import apsw
 from ...common.disks import free_bytes
 from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from .. import service_tables
-from ..determinism.connections import Connection, open_writer, trim_cache
+from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
 from ..entry import Base, NewIds, Result, SeenChanges, Statement
 from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
+from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
 from ..replay.row_locks import PUBLISH, Blocked, Holders, read_holders
@@ -62,11 +63,12 @@ class Scratch:
         self._connection.set_commit_hook(lambda: True)
         self._pragmas = StatePragmas(self._connection)
         self._recorder = Recorder(self._connection)
+        self._cache = WriterCache(self._connection)
         self._has_foreign_functions = bool(self._connection.registry.foreign)
         self._reached: ReachedTables | None = None
         self._records = self._disturbed = False
         self._changed_schema = False
-        self._on_top = False
+        self._on_top = self._takes_locks = False
         self._protocol = self._definitions = 0
         self._locking: Locking | None = None
         self._keys: dict[str, TableKeys | None] = {}
@@ -123,6 +125,7 @@ class Scratch:
     def record(self, locker: Locker = _NOBODY) -> Holders:
         """Make the transaction just begun respect the row locks, and record its changed rows. Return those locks."""
         holders = read_holders(self._connection)
+        self._takes_locks = locker.takes_locks
         if holders or locker.takes_locks:
             self._locking = Locking(self._connection, self._recorder, self._keys_of, locker, holders)
         self._records = self._protocol >= SEEN_SINCE
@@ -190,7 +193,7 @@ class Scratch:
         try:
             if not verb and self._locking is not None:
                 return self._run_settled(statement, self._locking)
-            self._prepare_recording(statement.sql)
+            self._prepare(statement.sql)
             return self._run(statement)
         except Blocked:
             raise
@@ -211,20 +214,22 @@ class Scratch:
     def _run_settled(self, command: Statement, locking: Locking) -> Result:
         def prepare(sql: str) -> None:
             self._recorder.check_size()
-            self._prepare_recording(sql)
+            self._prepare(sql)
 
         match command.sql, command.parameters:
             case settled.HASH_ROWS, [bytes(names)]:
                 return settled.hash_rows(self._connection, self._keys_of, names)
-            case settled.WRITE_ROWS, [bytes(statements), bytes(referring)]:
+            case settled.WRITE_ROWS, [bytes(statements), bytes(referring), bytes() | None as original]:
                 locking.refers_from(referring)
-                return settled.write_rows(self._connection, self._keys_of, statements, prepare)
+                return settled.write_rows(self._connection, self._keys_of, statements, original, prepare)
             case settled.RECORD_ALL_ROWS, _:
                 locking.all_rows = True
         return Result()
 
-    def _prepare_recording(self, sql: str) -> None:
+    def _prepare(self, sql: str) -> None:
         verb = traits(sql).verb
+        if verb in DML and self._takes_locks:
+            self._cache.grow_if_spilled()
         if verb in DDL:
             self._changed_schema = True
             self._record_no_more()
@@ -276,8 +281,7 @@ class Scratch:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
         with suppress(apsw.Error, OSError):
-            trim_cache(connection)
-            if connection.status(apsw.SQLITE_DBSTATUS_CACHE_SPILL, True)[0]:
+            if self._cache.end():
                 self._trim_wal()
         self._pragmas.transaction_ended()
         if self._changed_schema:

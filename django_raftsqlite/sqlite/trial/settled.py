@@ -10,11 +10,12 @@ encoded once. None enters the log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+import hashlib
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from ..determinism.connections import Connection
-from ..entry import Result, Row, RowLock, RowNames, Statement, make_statement, result_digest, unpack
+from ..entry import Result, Row, RowLock, RowNames, Statement, make_statement, pack, result_digest, unpack
 from ..replay.execution import RowHash, run
 from ..replay.table_digest import stored_values
 from ..sql.table_keys import TableKeys
@@ -24,12 +25,28 @@ from .touched_rows import KeysOf, parent_locks
 HASH_ROWS: Final = "-- check the locked rows"
 """The command that returns a hash of all columns of some rows, by table. Its parameter is a list of RowNames."""
 WRITE_ROWS: Final = "-- repeat the settled writes"
-"""The command that runs pinned statements. Its parameters are those, and the RowNames that got references."""
+"""The command that runs pinned statements. Its parameters are those, and the RowNames that got references.
+
+The third parameter, unless it is None, says what the original writes did: their RowNames, the :func:`joint_hash` of
+the rows that they left, and the number of rows that they wrote.
+"""
 RECORD_ALL_ROWS: Final = "-- record all rows"
 """The command after which even large statements get complete footprints."""
 
 WRITTEN: Final = result_digest(0, Result())
 """The digest of the result of :data:`WRITE_ROWS`, if each statement gave its own."""
+MISWRITTEN: Final = 1
+"""The rowcount of :data:`WRITE_ROWS` if the statements did not do what their originals did."""
+
+
+def row_hash(table: TableKeys, row: Row) -> bytes:
+    """Return a hash of a row's stored values."""
+    return hashlib.blake2b(pack((table.name, row[table.stored])), digest_size=8).digest()
+
+
+def joint_hash(hashes: Iterable[bytes]) -> bytes:
+    """Return a hash of a set of rows, given the :func:`row_hash` of each."""
+    return hashlib.blake2b(b"".join(sorted(set(hashes))), digest_size=16).digest()
 
 
 def hash_rows(connection: Connection, keys_of: KeysOf, encoded: bytes) -> Result:
@@ -45,16 +62,28 @@ def _hashed(connection: Connection, table: TableKeys, names: RowNames) -> Row:
         return RowHash(connection.executemany(_select(table, as_bytes), names.keys)).row()
 
 
-def write_rows(connection: Connection, keys_of: KeysOf, encoded: bytes, prepare: Callable[[str], object]) -> Result:
+def write_rows(
+    connection: Connection, keys_of: KeysOf, encoded: bytes, original: bytes | None, prepare: Callable[[str], object]
+) -> Result:
     """Run :data:`WRITE_ROWS`. ``prepare`` is called with the SQL of each statement before it runs."""
+    count = 0
     for statement in statements_of(encoded):
         table = keys_of(target_table(statement.sql))
         if table is None or not table.is_isolated(rekeys=traits(statement.sql).verb == "DELETE"):
             return Result(rowcount=0)  # the schema has changed
         prepare(statement.sql)
-        if result_digest(0, run(connection, statement)) != statement.expect:
-            return Result(rowcount=0)
-    return Result()
+        if result_digest(0, result := run(connection, statement)) != statement.expect:
+            return Result(rowcount=0 if original is None else MISWRITTEN)
+        count += result.rowcount
+    if original is None:
+        return Result()
+    written, expected, most = unpack(original)
+    found = joint_hash(
+        row_hash(table, row)
+        for table, names in _tables(keys_of, written)
+        for row in connection.executemany(_select(table, ", ".join(table.columns)), names.keys)
+    )
+    return Result() if found == expected and count <= most else Result(rowcount=MISWRITTEN)
 
 
 def statements_of(encoded: bytes) -> Iterator[Statement]:
@@ -78,5 +107,4 @@ def _tables(keys_of: KeysOf, encoded: bytes) -> Iterator[tuple[TableKeys, RowNam
 
 
 def _select(table: TableKeys, columns: str) -> str:
-    named = " AND ".join(f"{column} = ?" for column in table.identity.expressions)
-    return f"SELECT {columns} FROM {quoted(table.name)} WHERE {named}"
+    return f"SELECT {columns} FROM {quoted(table.name)} WHERE {table.by_key}"

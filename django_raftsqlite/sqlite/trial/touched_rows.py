@@ -256,9 +256,7 @@ class TouchedRows:
             if (table := self._keys_of(name)) is not None:
                 now = values
                 if operation != "DELETE":
-                    (now,) = self._connection.execute(
-                        f"{table.select} WHERE {table.among(1)}", table.identify(values)
-                    )
+                    (now,) = self._connection.execute(f"{table.select} WHERE {table.by_key}", table.identify(values))
                 rows.append(_touched(table, now, values, operation, indirect))
         return rows
 

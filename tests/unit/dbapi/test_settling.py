@@ -27,6 +27,7 @@ TABLES = {
     "ranked": f"({KEY}, mine, a, b REFERENCES plain DEFERRABLE INITIALLY DEFERRED, rank UNIQUE)",
     "coded": "(id TEXT PRIMARY KEY, mine, a, b, rank UNIQUE)",
     "derived": f"({KEY}, mine, a, b, rank, twice AS (2 * rank) UNIQUE)",
+    "conditional": f"({KEY}, mine, a, b, rank)",
     "clustered": "(id PRIMARY KEY, mine, a, b, rank) WITHOUT ROWID",
     "parent": f"({KEY}, mine, a, b, rank)",
     "child": f"({KEY}, mine, a, b, rank, parent REFERENCES parent ON DELETE CASCADE)",
@@ -38,6 +39,7 @@ ROWS = 12
 
 def schema():
     yield from (f"CREATE TABLE {name} {definition}" for name, definition in TABLES.items())
+    yield "CREATE UNIQUE INDEX live ON conditional (rank / 2, id % 2) WHERE b IS NULL"
     yield "CREATE TABLE log (id PRIMARY KEY, changes)"
     yield (
         "CREATE TRIGGER logging AFTER UPDATE ON logged BEGIN"
@@ -116,6 +118,9 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
         plain.pragma("foreign_keys", True)
         visitor.executescript(f"BEGIN; {'; '.join(schema())}; COMMIT")
         plain.execute("; ".join(schema()))
+        if case % 3 == 0:
+            visitor.execute("ANALYZE")
+            plain.execute("ANALYZE")
         job.read_committed, visits, share = True, [], random.choice([0.05, 0.3])
         for sql, parameters in [("BEGIN", ()), *program(random)]:
             assert outcome(job, sql, parameters) == outcome(plain, sql, parameters), (sql, parameters)
