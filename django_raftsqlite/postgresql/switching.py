@@ -22,14 +22,16 @@ from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
-from .marker import MARK, UNMARK, definitions, look_up, needing_our_functions, stored_compatibility
+from .marker import MARK, UNMARK, definitions, look_up, stored_compatibility
+from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 
 
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
     """Do what is still needed, and return what is in the way. An empty list means that the database agrees."""
     stored = stored_models(connection)
-    if faults := [fault for model in stored for fault in unsupported(connection, model)]:
+    faults = [fault for model in stored for fault in unsupported(connection, model)]
+    if faults := [*faults, *_declared_collations(connection, stored)]:
         return faults
     former = stored_compatibility(connection) or connection.compatibility
     fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
@@ -48,15 +50,31 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         faults.append("New values have the former form. Does a process still run with the former setting?")
     faults += (f"still to do: {line}" for model in stored for line in Table(connection, model).changes())
     switch_companions(connection, inform)
-    is_on = connection.compatibility == "postgresql"
-    if not is_on:
-        faults += (
-            f"{part} needs the setting, and no model declares it" for part in needing_our_functions(connection)
-        )
+    parts = dict.fromkeys(need.part for need in _left_from_options(connection))
+    faults += (f"{part} needs the setting: change or drop it by a migration" for part in parts)
     if not faults:
         with connection.cursor() as cursor:
-            cursor.execute(MARK if is_on else UNMARK)
+            cursor.execute(MARK if connection.compatibility == "postgresql" else UNMARK)
     return faults
+
+
+def _left_from_options(connection: Any) -> list[Need]:
+    """Return what the schema has from the PostgreSQL setup, if the alias no longer has that setup."""
+    if connection.compatibility == "postgresql":
+        return []
+    return [need for need in try_schema(look_up(connection, SCHEMA)).needs if need.comes_from_options]
+
+
+def _declared_collations(connection: Any, stored: list[Any]) -> Iterator[str]:
+    """Yield a sentence for each field whose ``db_collation`` cannot outlast the setting."""
+    parts = {need.part for need in _left_from_options(connection) if need.kind == "collation"}
+    for model in stored:
+        for field in model._meta.local_concrete_fields:
+            if getattr(field, "db_collation", None) and f"the column {model._meta.db_table}.{field.column}" in parts:
+                yield (
+                    f"{field} has db_collation={field.db_collation!r}, which SQLite lacks. Put the setting back, "
+                    'and migrate the field to no collation, or to "NOCASE", which ignores the case of A to Z.'
+                )
 
 
 @contextmanager

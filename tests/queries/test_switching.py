@@ -187,6 +187,40 @@ def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site, monk
         assert {"by_hand", "kept"} <= {name for (name,) in plain.cursor().execute("SELECT name FROM sqlite_master")}
 
 
+@once
+def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(site: Site) -> None:
+    site.manage("migrate", "--run-syncdb")
+    site.execute("CREATE INDEX by_domain ON club_member (split_part(name, '@', 2))")
+    file = site.folder / "backup"
+    for words in ["compatibility"], ["backup", file], ["restore", file, "--into", site.folder / "past"]:
+        said = site.manage("raft", *words)
+        assert "cannot write to: club_member\n  It lacks the function split_part, for the index by_domain" in said
+
+
+@once
+def test_the_printed_alias_reads_a_file_that_plain_sqlite_cannot(site: Site) -> None:
+    site.restart(on=True)
+    site.manage("migrate", "--run-syncdb")
+    site.execute("CREATE TABLE host (address COLLATE pg1_inet UNIQUE)", "INSERT INTO host VALUES ('::1')")
+    assert 'remove "compatibility" and "collation"' in site.manage("raft", "backup", site.folder / "backup")
+    said = site.manage("raft", "restore", site.folder / "backup", "--into", site.folder / "past")
+    assert "cannot run all queries on: " in said
+    databases: dict[str, Any] = {"default": {}}
+    exec(said[said.index("DATABASES[") :].splitlines()[0], {"DATABASES": databases})
+    with closing(ConnectionHandler(databases)["past"]) as past:
+        assert past.cursor().execute("SELECT count(*) FROM host WHERE address = '::1'").fetchall() == [(1,)]
+
+
+@once
+def test_switching_off_begins_by_naming_a_field_with_our_collation(site: Site, monkeypatch: Any) -> None:
+    monkeypatch.setattr(site.visits.model._meta.get_field("note"), "db_collation", "en-US-x-icu")
+    site.restart(on=True)
+    site.manage("migrate", "--run-syncdb")
+    site.restart(on=False)
+    with pytest.raises(CommandError, match=r"club\.Visit\.note has db_collation='en-US"):
+        site.step()
+
+
 def test_a_new_database_needs_no_step(site: Site) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")

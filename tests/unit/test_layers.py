@@ -93,6 +93,8 @@ def faults(path: Path) -> list[str]:
                 found.append(f"{path.relative_to(ROOT)} is {layer} and imports {name}")
         elif first == "msgpack" and path.parent.name == "channels":
             continue  # it encodes users' messages, not entries of the log
+        elif first == "sqlite3" and path.name == "plain_sqlite.py":
+            continue  # it opens no file
         elif first in WATCHED and first not in FOREIGN[layer]:
             found.append(f"{path.relative_to(ROOT)} is {layer} and imports {name}")
     return found

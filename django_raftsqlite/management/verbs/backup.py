@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 
 from django.core.management.base import CommandError
 from django.db import Error, connections
 
 from ...backups.taking import take_backup
 from ...consistency import reads
-from ...postgresql.marker import needing_our_functions
+from ...postgresql.marker import look_up
+from ...postgresql.plain_sqlite import SCHEMA, try_schema
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup import drills, nightly
 from ..backup.backups import (
@@ -87,20 +87,20 @@ def _back_up(context: Context) -> None:
     )
     context.inform(f"{manifest.file} in {place}: log index {manifest.index}, {manifest.size / 2**20:.1f} MiB")
     if name is not None:
-        _name_what_needs_our_functions(context)
+        _try_on_plain_sqlite(context)
     if context.options["keep"] is not None:
         remove_old(context, place, context.options["keep"])
 
 
-def _name_what_needs_our_functions(context: Context) -> None:
+def _try_on_plain_sqlite(context: Context) -> None:
     """Tell those who want the file for plain SQLite what would not work there."""
-    with suppress(Error), reads("local"):  # the backup is complete, whatever happens here
-        if parts := list(needing_our_functions(connections[context.alias])):
-            context.inform(
-                f"Plain SQLite cannot write to all tables of this file, because it lacks the functions for "
-                f'{", ".join(parts)}. To go back to plain SQLite, first remove OPTIONS["compatibility"] and run '
-                "manage.py raft compatibility."
-            )
+    try:
+        with reads("local"):
+            lines = list(try_schema(look_up(connections[context.alias], SCHEMA)).lines())
+    except Error as error:
+        lines = [f"The backup is complete, but was not tried on plain SQLite: {error}"]
+    for line in lines:
+        context.inform(line)
 
 
 def _run_nightly(context: Context) -> None:

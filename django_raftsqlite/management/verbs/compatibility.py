@@ -8,6 +8,8 @@ from django.core.management.base import CommandError
 from django.db import Error, connections
 
 from ...consistency import reads
+from ...postgresql.marker import look_up
+from ...postgresql.plain_sqlite import SCHEMA, try_schema
 from ..arguments import Verbs, add_database
 from ..backup.backups import progress_for
 from ..context import Context
@@ -43,3 +45,6 @@ def run(context: Context) -> None:
     finish_builds(connection, progress_for(context))
     update_statistics(context)
     context.inform(f'done: {context.alias} agrees with "compatibility": "{connection.compatibility}".')
+    if connection.compatibility != "postgresql":
+        for line in try_schema(look_up(connection, SCHEMA)).lines():
+            context.inform(line)

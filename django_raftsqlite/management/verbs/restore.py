@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import re
 from argparse import ArgumentTypeError
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from django.core.management.base import CommandError
+from django.db import connections
 
 from ...backups.exporting import check_target, export, latest_migrations
 from ...backups.moments import NEWEST, Target
+from ...postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
+from ...sqlite.determinism.connections import open_for_inspection
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, progress_for
 from ..backup.restoring import check_origins, restore
@@ -77,8 +82,12 @@ def run(context: Context) -> None:
     check_target(context.config, into)
     states = States.of(context, for_file=True)
     check_origins(context, [states])
-    _export(states, asked if names_place(context) else target, into)
-    settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{into.absolute().as_uri()}?mode=ro"}
+    if _export(states, asked if names_place(context) else target, into).unreadable:
+        given = connections[context.alias].settings_dict["OPTIONS"]
+        kept = {name: given[name] for name in ("compatibility", "collation", "functions") if given.get(name)}
+        settings = {"ENGINE": "django_raftsqlite", "NAME": str(into.absolute()), "OPTIONS": kept}
+    else:
+        settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{into.absolute().as_uri()}?mode=ro"}
     context.inform(f"To read it with Django: DATABASES['past'] = {settings}")
     tell_left_out(context, "restore --into DIRECTORY/", [context.alias])
 
@@ -115,10 +124,17 @@ def _export_site(context: Context, target: Target, folder: Path) -> None:
     tell_left_out(context, "restore", [each.alias for each in clusters])
 
 
-def _export(states: States, target: Target | None, path: Path) -> None:
+def _export(states: States, target: Target | None, path: Path) -> Obstacles:
+    """Write one database's file. Print and return what plain SQLite cannot do with it."""
     cluster = states.cluster
     state = export(cluster.config, states.fetcher(target), path, progress_for(cluster))
     cluster.inform(f"{path} holds {state.what}. The cluster was not changed.")
     states.tell_of_later(state)
     if migrations := latest_migrations(path):
         cluster.inform(f"Its latest migrations: {', '.join(migrations)}")
+    with closing(open_for_inspection(path)) as reader:
+        schema: Any = reader.execute(SCHEMA).fetchall()
+    obstacles = try_schema(schema)
+    for line in obstacles.lines():
+        cluster.inform(line)
+    return obstacles
