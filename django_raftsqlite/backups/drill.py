@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ..common import files, wording
 from ..common.clock import monotonic
+from ..common.temporary import locked_folder
 from ..node.api import NodeConfig
 from ..node.log.archive_watch import drill_note, read_drills
 from ..sqlite.determinism.connections import open_for_inspection
@@ -70,9 +71,9 @@ class Drill:
             own = self.owner.restorable(each.manifest for each in found if each.manifest is not None)
             earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
             if earlier and end >= newest.index:
-                self._compare(earlier[-1], newest, Path(folder))
+                self._compare(earlier[-1], newest, folder)
             began = monotonic()
-            reached, state = self._restore(newest, max(end, newest.index), Path(folder))
+            reached, state = self._restore(newest, max(end, newest.index), folder)
             # A node that stops writes a last entry, which changes no content and is archived after its next start.
             if end < wanted and (end < newest.index or held is None or held.base != state.base):
                 raise RestoreFailed(
@@ -81,10 +82,14 @@ class Drill:
                 )
             return Passed(newest, reached, monotonic() - began)
 
-    def _scratch(self) -> AbstractContextManager[Path | str]:
+    def _scratch(self) -> AbstractContextManager[Path]:
         if self.config.folder.is_dir():
             return scratch_folder(self.config)
-        return tempfile.TemporaryDirectory(prefix="raftsqlite-drill-")
+        try:
+            parent = Path(tempfile.gettempdir())
+        except FileNotFoundError:  # only the database's volume is writable
+            parent = self.config.name.parent
+        return locked_folder(parent, "raftsqlite-drill-")
 
     def _check_age(self, newest: Manifest, max_age: timedelta) -> None:
         age = datetime.now(UTC) - newest.moment

@@ -1,9 +1,8 @@
-"""Writes a backup, or the state of a past moment, to a plain SQLite file. No node is opened for that."""
+"""Writes a backup, or the state of a past moment, to a SQLite file. No node is opened for that."""
 
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -12,10 +11,12 @@ from typing import Any, TypeVar
 import apsw
 
 from ..common import files
+from ..common.temporary import locked_folder, machine_tag
 from ..common.unhooked import UnhookedConnection
 from ..node.api import NodeConfig
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.file.copying import layout_of, need_space
+from ..sqlite.free_space import use_best_temporary_folder
 from ..sqlite.replay.restoring import prepare
 from ..sqlite.service_tables import COMPANION
 from ..sqlite.tables import drop_internal_tables
@@ -46,10 +47,11 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
     The work is done in a temporary folder beside ``target``. Raises RestoreFailed.
     """
     check_target(config, target)
-    with restore_errors(), tempfile.TemporaryDirectory(prefix=".raftsqlite-", dir=target.parent) as folder:
+    with restore_errors(), locked_folder(target.parent, f".raftsqlite-{machine_tag()}-") as folder:
         fetched, prepared = Path(folder, "fetched.sqlite3"), Path(folder, "prepared.sqlite3")
         result = get(fetched)
-        need_space(Path(folder), fetched.stat().st_size)
+        use_best_temporary_folder(fetched)
+        need_space(folder, fetched.stat().st_size)
         progress.say("checking the database (PRAGMA integrity_check)")
         with closing(open_for_inspection(fetched)) as reader:
             layout = layout_of(reader)

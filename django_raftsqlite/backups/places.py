@@ -15,6 +15,7 @@ from typing import IO, Protocol
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from ..common import files
+from ..common.temporary import abandoned, machine_tag, mark_in_use
 from ..node.api import ArchiveStore
 from .object_stores import store_of
 
@@ -80,7 +81,7 @@ class Folder:
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
         """See Place."""
         path = self._path / name
-        made = path.with_name(f".{path.name}.{os.getpid()}.part")
+        made = path.with_name(f".{path.name}.{machine_tag()}.{os.getpid()}.part")
         with _place_errors(f"{path} cannot be written"):
             if path.exists():
                 raise PlaceError(f"{path} already exists")
@@ -90,12 +91,13 @@ class Folder:
             descriptor = files.create(made, self._mode)
             try:
                 with os.fdopen(descriptor, "wb") as file:
+                    mark_in_use(descriptor)
                     for block in iter(lambda: source.read(BLOCK), b""):
                         file.write(block)
                         on_progress(len(block))
                     file.flush()
                     files.sync_descriptor(descriptor)
-                made.rename(path)
+                    made.rename(path)
                 files.sync(path.parent)
             except BaseException:
                 made.unlink(missing_ok=True)
@@ -103,7 +105,11 @@ class Folder:
 
     @staticmethod
     def _remove_partial_files(folder: Path) -> None:
-        """Remove the partial files of killed processes, once the files are older than LEFT_SECONDS."""
+        """Remove the partial files of killed processes: this machine's at once, and others after LEFT_SECONDS."""
+        for left in abandoned(folder, f".*.{machine_tag()}.[0-9]*.part"):
+            with suppress(OSError):
+                if left.stat().st_size:  # an empty one may be about to be locked
+                    left.unlink()
         for left in folder.glob(".*.[0-9]*.part"):
             with suppress(OSError):
                 if time.time() - left.stat().st_mtime > LEFT_SECONDS:

@@ -6,12 +6,11 @@ import gzip
 import io
 import json
 import logging
+import os
 import secrets
 import shutil
-import tempfile
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,6 +20,7 @@ import apsw
 from .. import __version__
 from ..common import files
 from ..common.clock import monotonic
+from ..common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
 from ..node.disk_space import MAX_FLOOR_BYTES, SHARE
@@ -40,9 +40,8 @@ from .progress import SILENT, Progress
 
 logger = logging.getLogger("django_raftsqlite.backups")
 
-SCRATCH = "backup-"
-"""The prefix of temporary folders in the node's folder. Abandoned folders are removed after SCRATCH_SECONDS."""
-SCRATCH_SECONDS = 24 * 3600.0
+STORING = "storing-"
+"""The prefix of a note in the node's folder. Its name ends with a backup's, and it holds that backup's place."""
 RESERVE_BYTES = MAX_FLOOR_BYTES + 2 * BYTES_AT_ONCE
 """The most disk space that a backup leaves to the node, which refuses writes below its floor."""
 
@@ -115,13 +114,15 @@ class _BackupRun:
                 self._catch_up()
             elif self.config.archive is not None:
                 self._wait_for_archive()
+            self._remove_unfinished()
             with scratch_folder(self.config) as folder:
                 copy = folder / "copy.sqlite3"
                 manifest = self._copy(copy, identity)
                 kept, manifest = self._compressed(copy, manifest) if self.compress else (copy, manifest)
                 if problem is not None:
                     manifest = replace(manifest, database=None)  # the database may never record this backup
-                self._store(kept, manifest)
+                with self._noted(manifest):
+                    self._store(kept, manifest)
             if isinstance(problem, LeaseTimeout):  # a long transaction held the lease, and may have ended
                 problem = self._claim(identity)
             if problem is not None:
@@ -244,6 +245,29 @@ class _BackupRun:
         finally:
             connection.close()
 
+    @contextmanager
+    def _noted(self, manifest: Manifest) -> Iterator[None]:
+        """Leave a note for :meth:`_remove_unfinished` unless the block succeeds."""
+        if self.name is not None:  # a name that the user chose may belong to another file by then
+            yield
+            return
+        note = self.config.folder / f"{STORING}{manifest.file}"
+        with os.fdopen(files.create(note, self.config.mode), "wb", buffering=0) as file:
+            if mark_in_use(file.fileno()):
+                file.write(os.fsencode(str(self.place)))
+            yield
+            note.unlink()
+
+    def _remove_unfinished(self) -> None:
+        """Remove the files without a manifest that this node's interrupted backups have left in the place."""
+        for note in abandoned(self.config.folder, f"{STORING}*"):
+            name = note.name.removeprefix(STORING)
+            with suppress(OSError, PlaceError):  # the next backup tries again
+                if os.fsdecode(note.read_bytes()) == str(self.place):
+                    if name in (names := self.place.names()) and name + SUFFIX not in names:
+                        self.place.delete(name)
+                    note.unlink()
+
     def _store(self, kept: Path, manifest: Manifest) -> None:
         place, progress = self.place, self.progress
         with self._writing(f"writing {manifest.file} to {place}", manifest.size) as advance, kept.open("rb") as file:
@@ -284,18 +308,9 @@ def keep_reserve(config: NodeConfig, size: int = 0) -> None:
         raise NoSpace(f"the node's disk has no room for another copy of the database: at least {error}") from error
 
 
-@contextmanager
-def scratch_folder(config: NodeConfig) -> Iterator[Path]:
-    """Yield a temporary folder on the database's disk. Also removes those that killed processes left long ago."""
-    for old in config.folder.glob(f"{SCRATCH}*"):
-        with suppress(OSError):
-            if old.is_dir() and time.time() - old.stat().st_mtime > SCRATCH_SECONDS:
-                shutil.rmtree(old)
-    folder = Path(tempfile.mkdtemp(prefix=SCRATCH, dir=config.folder))
-    try:
-        yield folder
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
+def scratch_folder(config: NodeConfig) -> AbstractContextManager[Path]:
+    """Provide a temporary folder on the database's disk. Also removes those that killed processes have left."""
+    return locked_folder(config.folder, SCRATCH)
 
 
 def _note(config: NodeConfig, place: Place, manifest: Manifest) -> None:

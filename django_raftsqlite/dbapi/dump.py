@@ -6,13 +6,13 @@ import contextlib
 import io
 import re
 import sqlite3
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import apsw
 
+from ..common.temporary import locked_folder
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import NotSupportedError
 from ..sqlite.free_space import best_place
@@ -55,8 +55,8 @@ def backup(source: apsw.Connection, target: object, *, pages: int, progress: Any
     # The two SQLite libraries in this process must never have the same file open at once, so copy through a temporary
     # file.
     parent = best_place(Path(source.filename)).folder
-    with tempfile.TemporaryDirectory(prefix="raftsqlite-backup-", dir=parent) as folder:
-        temporary = str(Path(folder) / "copy.db")
+    with locked_folder(parent, "raftsqlite-backup-") as folder:
+        temporary = str(folder / "copy.db")
         with contextlib.closing(UnhookedConnection(temporary)) as copy:
             _copy(source, name, copy)
             copy.pragma("journal_mode", "delete")

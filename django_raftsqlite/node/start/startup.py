@@ -8,6 +8,7 @@ from pathlib import Path
 
 import apsw
 
+from ...common.temporary import SCRATCH, remove_abandoned
 from ...exceptions import OperationalError
 from ...raft.config import LINGER_SECONDS, RaftConfig
 from ...sqlite import forking, free_space
@@ -37,6 +38,7 @@ def open_machine(
     Raises OperationalError if the file has tables that did not come through the cluster's log, or if the cluster uses
     a newer protocol than this version supports.
     """
+    remove_abandoned(config.folder, SCRATCH)
     changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
     adopts = changed and adoption.is_alone(config)
     if changed and not adopts:

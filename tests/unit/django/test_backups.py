@@ -9,6 +9,8 @@ import io
 import json
 import os
 import sqlite3
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -37,6 +39,21 @@ from django_raftsqlite.node.telemetry.measures import read_last_backup
 from django_raftsqlite.signals import backup_finished
 from tests.support.nodes import read, write
 
+HALTING_BACKUP = """
+import contextlib, pathlib, sys, types
+from django.conf import settings
+settings.configure()
+from django.core.files.storage import FileSystemStorage
+from django_raftsqlite.backups import places, taking
+folder, kind, wanted = pathlib.Path(sys.argv[1]), *sys.argv[2:]
+config = taking.NodeConfig(name=folder / "node/db.sqlite3", address="localhost", peers=("localhost",), durable=False)
+storage = places.StoragePlace(FileSystemStorage(folder), "kept", "a storage")
+def step(what, total):
+    return contextlib.nullcontext(lambda size: what.startswith(wanted) and input("halted\\n"))
+progress = types.SimpleNamespace(step=step, say=str)
+place = places.Folder(folder / "kept") if kind == "Folder" else storage
+taking.take_backup("default", config, place, progress=progress)
+"""
 MANIFEST = Manifest(
     file="default-20261120T140300Z-7-aaaa.sqlite3",
     alias="default",
@@ -220,17 +237,40 @@ class TestTaking:
             take_backup("default", config, place)
         taking.SuspectMarker(config.folder).set(None)
 
-    def test_what_a_killed_backup_left_goes_with_a_later_one(
-        self, node: ProcessNode, config: NodeConfig, place: Place, monkeypatch: pytest.MonkeyPatch
+    @pytest.mark.parametrize("step", ["copying", "writing", "verifying"])
+    def test_what_a_killed_backup_left_goes_with_the_next(
+        self, node: ProcessNode, config: NodeConfig, place: Place, step: str, tmp_path: Path
     ) -> None:
-        """A day later: it may still be at work."""
-        left = config.folder / "backup-left"
-        left.mkdir()
+        """But nothing goes while that backup is still at work."""
+
+        def present() -> set[Path]:
+            return {*config.folder.glob("backup-*"), *config.folder.glob("storing-*"), *tmp_path.glob("kept/*")}
+
+        command = [sys.executable, "-c", HALTING_BACKUP, tmp_path, type(place).__name__, step]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+            assert other.stdout.readline() == b"halted\n"
+            its_own = present()
+            first = take_backup("default", config, place)
+            assert set() < its_own < present()
+            other.kill()
+        second = take_backup("default", config, place)
+        expected = {each.file + suffix for each in (first, second) for suffix in ("", taking.SUFFIX)}
+        assert {path.name for path in present()} == expected
+
+    def test_a_backup_that_was_killed_after_its_manifest_stays(
+        self, node: ProcessNode, config: NodeConfig, place: Place
+    ) -> None:
+        first = take_backup("default", config, place)
+        (config.folder / f"{taking.STORING}{first.file}").write_text(str(place))
         take_backup("default", config, place)
-        assert left.exists()
-        monkeypatch.setattr(taking, "SCRATCH_SECONDS", -1.0)
-        take_backup("default", config, place)
-        assert not left.exists()
+        assert first.file in place.names()
+
+    def test_a_start_removes_the_copies_that_nobody_uses(self, node: ProcessNode, config: NodeConfig) -> None:
+        close_node(config.name)
+        with taking.scratch_folder(config) as used:
+            (config.folder / "backup-left").mkdir()
+            open_node(config).status()
+            assert list(config.folder.glob("backup-*")) == [used]
 
 
 class TestPlaces:
@@ -247,7 +287,7 @@ class TestPlaces:
         assert place.names() == []
         assert list((tmp_path / "kept").iterdir()) == []
 
-    def test_what_a_killed_process_left_of_a_file_goes_a_day_later(self, tmp_path: Path) -> None:
+    def test_what_another_machine_left_of_a_file_goes_a_day_later(self, tmp_path: Path) -> None:
         """And nothing else does."""
         old, new, other = (tmp_path / name for name in (".a.sqlite3.12.part", ".b.sqlite3.34.part", ".x.part"))
         for path in (old, new, other):
