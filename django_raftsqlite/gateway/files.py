@@ -12,6 +12,7 @@ from ..sqlite import forking
 from ..sqlite.determinism.connections import Connection, open_reader
 from ..sqlite.determinism.functions import Registrar, register
 from ..sqlite.file.overlay import open_overlay
+from ..sqlite.free_space import best_place
 
 
 class DatabaseFile(NamedTuple):
@@ -30,6 +31,10 @@ class DatabaseFile(NamedTuple):
     def overlay(self) -> AbstractContextManager[Connection]:
         """Lend a connection whose writes never reach the file. The process must not otherwise have the file open."""
         return open_overlay(self.path, self.registrars)
+
+    def temporary_folder(self) -> Path:
+        """Return a folder with room for temporary files. Raises OSError."""
+        return best_place(self.path).folder
 
     def open_other(self, path: Path | None, *, writable: bool = True) -> Connection:
         """Open another, unreplicated SQLite file, which must exist. With None, open an empty database in memory."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -85,6 +86,10 @@ class NodeDatabase:
                 raise answer
         return answer.rowcount
 
+    def temporary_folder(self) -> Path:
+        """Return a folder with room for temporary files."""
+        return self._node.file.temporary_folder()
+
     def catch_up(self) -> None:
         """Wait until this node has everything that is committed."""
         with _django_errors:
@@ -164,6 +169,9 @@ class MemoryDatabase:
                 for statement in statements:
                     self.rows(*statement)
             return self._connection.changes()
+
+    def temporary_folder(self) -> None:
+        """Leave the folder for temporary files to Python."""
 
     def catch_up(self) -> None:
         """Do nothing, since there is no other copy."""

@@ -69,7 +69,7 @@ class Draft(io.BufferedRandom):
     """
 
     def __init__(self, store: Store, name: str, kind: str, base: Entry | None) -> None:
-        super().__init__(tempfile.TemporaryFile(buffering=0))  # noqa: SIM115
+        super().__init__(tempfile.TemporaryFile(buffering=0, dir=store.database.temporary_folder()))  # noqa: SIM115
         self._store = store
         self._name = name
         self._kind = kind

@@ -13,6 +13,7 @@ import apsw
 
 from ..determinism.connections import Connection, Snapshot, open_reader
 from ..determinism.functions import Registrar
+from ..free_space import use_best_temporary_folder
 from ..sql.direct_writes import KnownSchema
 
 
@@ -83,6 +84,8 @@ class ReaderPool:
     def _open(self, generation: int) -> Connection:
         connection = open_reader(self._path, self._registrars)
         connection.generation = generation
+        if not self._opened:  # the choice is per process, and this one may not host the node
+            use_best_temporary_folder(self._path)
         with self._registry:
             self._opened.add(connection)
         return connection

@@ -119,6 +119,14 @@ def test_a_file_reads_and_seeks_like_its_bytes(storage, size):
         assert again.read() == DATA[:size]
 
 
+def test_a_file_is_written_where_only_the_databases_folder_is_writable(storage, monkeypatch, tmp_path):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    monkeypatch.setattr("django_raftsqlite.sqlite.free_space.temporary_folder", lambda: None)
+    with storage.open("notes.txt", "w") as file:
+        file.write("kept")
+    assert storage.size("notes.txt") == 4
+
+
 def test_a_file_that_is_open_for_writing_is_saved_when_it_is_closed(storage):
     with storage.open("notes.txt", "w") as file:
         file.write("grüß")

@@ -13,6 +13,7 @@ import pytest
 
 from django_raftsqlite.sqlite import free_space
 from django_raftsqlite.sqlite.errors import NodeFault, convert_error
+from django_raftsqlite.sqlite.file.readers import ReaderPool
 
 from .replay import Replica
 
@@ -89,6 +90,13 @@ def test_else_the_databases_folder_is_if_it_has_more(database: Path, system: Pat
     assert free_space.use_best_temporary_folder(database)
     assert free_space.temporary_folder() == folder_of_sqlite(database) == database.parent
     assert not free_space.use_best_temporary_folder(database), "once is enough"
+
+
+def test_a_process_that_only_reads_chooses_too(database: Path, free: Free) -> None:
+    free(0, 64)
+    with closing(ReaderPool(database, ())) as pool:
+        pool.release(pool.acquire())
+    assert folder_of_sqlite(database) == database.parent
 
 
 def test_a_large_database_needs_as_much_as_it_has(database: Path, system: Path, free: Free) -> None:
