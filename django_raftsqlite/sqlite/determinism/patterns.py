@@ -170,13 +170,16 @@ def _price_of_repeat(least: int, most: int, items: Iterable[Any]) -> PatternCost
 
 # The helper processes ----------------------------------------------------------------------------------------
 
+_MATCHER = Path(matcher.__file__).read_text(encoding="utf-8")
+"""The helper's code. It is read now, because an upgrade may remove the file under a running node."""
+
 
 class _Process:
     """A helper process that searches one text at a time for one thread at a time, and exits when its input closes."""
 
     def __init__(self) -> None:
         """Start the process. Raises OSError."""
-        command = [interpreter(), "-I", "-S", str(Path(matcher.__file__))]
+        command = [interpreter(), "-I", "-S", "-c", _MATCHER, matcher.__file__]  # the path is for `ps`
         # A new session shields the helper from Ctrl-C. The pipes are unbuffered, because a fork may copy a buffer's
         # lock.
         self.popen = subprocess.Popen(  # noqa: S603 - the command contains no user input
