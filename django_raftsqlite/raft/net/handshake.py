@@ -24,7 +24,7 @@ A hello names the oldest and the newest protocol version that the sender support
 common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
 goes into the facts.
 
-A release before 0.4.0 is refused by its version number, because members rely on the messages that 0.4.0 knows. The
+A release before 0.6.0 is refused by its version number, because members rely on everything that 0.6.0 knows. The
 protocol version cannot identify a release, since every new cluster begins at protocol 1.
 """
 
@@ -49,7 +49,7 @@ MAGIC = "django-raftsqlite"
 MAX_FACT_LENGTH = 512
 """The maximum length, in characters, of one value that a handshake reports, such as the SQLite version."""
 
-_TOO_OLD = ("0.1.", "0.2.", "0.3.")
+_TOO_OLD = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 _NONCE = 32
 _PROOF = 32
 _REFUSAL = 300
@@ -410,7 +410,7 @@ class Handshake:
         if hello.package.startswith(_TOO_OLD):
             raise HandshakeError(
                 f"{_short(hello.source)} runs {MAGIC} {_short(hello.package)}, which is too old for {__version__}. "
-                "Upgrade all nodes to 0.4.0 first, release by release, or stop all nodes and upgrade them together",
+                "Upgrade all nodes to 0.7.0 first, release by release, or stop all nodes and upgrade them together",
                 reply=True,
             )
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
@@ -435,7 +435,11 @@ class Handshake:
         if self._dial is not None and hello.source != self._dial:
             raise HandshakeError(f"it identifies as {hello.source}, but this node dialed {self._dial}", reply=True)
         if self._dial is None and known and hello.cluster and not dials(hello.source, identity.address):
-            raise OutOfTurn(f"{hello.source} does not dial this node, this node dials it", reply=True)
+            raise OutOfTurn(
+                f"{hello.source} does not dial this node, this node dials it. If that keeps failing, open its port, "
+                "or restart it if its IP address has changed",
+                reply=True,
+            )
         if hello.target != identity.address:
             raise HandshakeError(f"it dialed {_short(hello.target)}, but this node is {identity.address}", reply=True)
         if identity.tls and not self._certifies(hello.source):
