@@ -697,6 +697,10 @@ class RaftDriver:
         self._with_replica(lambda replica: replica.refused(peer, why))
         self._want_settle()
 
+    def on_dns_problem(self, problem: str | None) -> None:
+        self._with_replica(lambda replica: replica.note_dns_problem(problem))
+        self._want_settle()
+
     def on_not_member(self, peer: str, index: int) -> None:
         self._with_replica(lambda replica: replica.membership.on_not_member(peer, index))
         self._want_settle()

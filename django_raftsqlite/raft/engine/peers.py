@@ -24,6 +24,8 @@ class Peers:
         For each peer, the number of the last request that the peer answered in the current session.
     ``refusals``
         For each peer whose session was refused, the reason.
+    ``dns_problem``
+        What is wrong with the members' host names, or None.
     """
 
     def __init__(self, address: str) -> None:
@@ -33,6 +35,7 @@ class Peers:
         self.recognised: frozenset[str] = frozenset()
         self.answered: dict[str, int] = {}
         self.refusals: dict[str, str] = {}
+        self.dns_problem: str | None = None
         self._ids: dict[str, bytes] = {}
 
     def begin(self, peer: str, member_id: bytes, *, first_seq: int, same_cluster: bool) -> None:

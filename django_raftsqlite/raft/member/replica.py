@@ -293,6 +293,10 @@ class Replica:
         else:
             self._peers.refusals[peer] = why
 
+    def note_dns_problem(self, problem: str | None) -> None:
+        """Record what is wrong with the members' host names. None clears the record."""
+        self._peers.dns_problem = problem
+
     def review(self) -> None:
         """Recompute which connected peers count as members, and start or stop replication to them accordingly."""
         self._seen = members = self.log.members
@@ -623,6 +627,9 @@ class MemberCondition:
         connected = self._peers.recognised
         if leader is not None and leader not in connected and leader in self._peers.sessions:
             connected |= {leader}  # This log may not list the leader as a member yet.
+        problem = self._problem()
+        if dns := self._peers.dns_problem:
+            problem = f"{dns}; {problem}" if problem else dns
         return (
             role,
             raft.term,
@@ -631,7 +638,7 @@ class MemberCondition:
             fault is None and raft.established,
             log.members,
             self._admission.waiting,
-            self._problem(),
+            problem,
         )
 
     def _problem(self) -> str | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import ipaddress
 import logging
 import random
 import socket
@@ -21,6 +20,7 @@ from ..config import RaftConfig
 from .certificates import Certificates
 from .frames import FrameEncoder, FrameError
 from .handshake import Identity, dials
+from .resolver import Resolver
 from .session import Session, handshake_timeout, logger
 
 WRITE_LIMIT = 64 * 1024 * 1024
@@ -46,6 +46,8 @@ _FIRST_SHARE = 0.2
 
 The first attempt is short because, if packets were lost, a new connection is faster than TCP's retransmission.
 """
+_OWN_NAME_SECONDS, _OWN_NAME_SOON_SECONDS = 30.0, 2.0
+"""How often this node looks up its own name: usually, and while a peer is missing or the address has changed."""
 _GRACE_SECONDS = 0.3
 _BACKLOG = 100
 
@@ -68,6 +70,9 @@ class Receiver(Protocol):
 
     def on_refused(self, peer: str, why: str | None) -> None:
         """Record why a session with ``peer`` was refused, or clear the recorded reason if ``why`` is None."""
+
+    def on_dns_problem(self, problem: str | None) -> None:
+        """Record what is wrong with the members' host names, or clear the record if ``problem`` is None."""
 
     def on_not_member(self, peer: str, index: int) -> None:
         """Handle a peer's refusal of a session because the committed configuration at ``index`` lacks this node."""
@@ -101,6 +106,10 @@ class Transport:
         self._all: dict[Session, None] = {}
         self._idle = asyncio.Event()
         self._servers: list[asyncio.Server] = []
+        self._resolver = Resolver()
+        self._bound: set[str] = set()
+        self._own_name_asked = 0.0
+        self._dns_problem: str | None = None
         self._dialers: dict[str, asyncio.Task[None]] = {}
         self._called: dict[str, asyncio.Event] = {}
         self._keeper: asyncio.TimerHandle | None = None
@@ -141,8 +150,9 @@ class Transport:
         """Listen and begin to dial. Raise an OSError that names the address if the port cannot be bound."""
         loop = asyncio.get_running_loop()
         for sock in await _listen(self._config.address):
+            self._bound.add(sock.getsockname()[0])
             self._servers.append(await loop.create_server(lambda: Session(self, self._handshake_timeout), sock=sock))
-        self._listening = True
+        self._listening, self._own_name_asked = True, loop.time()
         self.follow(self.identity)
         self._keep_later()
 
@@ -184,6 +194,7 @@ class Transport:
             else:
                 session.finish("this node stops")
         await asyncio.gather(*self._dialers.values(), return_exceptions=True)
+        await self._resolver.close()
         if self._all:
             self._idle.clear()
             loop = asyncio.get_running_loop()
@@ -386,9 +397,8 @@ class Transport:
         Name resolution has a separate, longer timeout, because a resolver waits five seconds before trying its second
         DNS server. Raises OSError or TimeoutError.
         """
-        host, port = split_address(peer)
-        async with asyncio.timeout(self._handshake_timeout):
-            addresses = await _resolve(host, port)
+        _, port = split_address(peer)
+        addresses = await self._resolver.addresses(peer, self._handshake_timeout)
         for address in addresses:
             try:
                 async with asyncio.timeout(timeout):
@@ -415,6 +425,27 @@ class Transport:
                 del self._unfit[peer]
                 self._receiver.on_refused(peer, None)
         self.certificates.refresh(now)
+        self._check_names(now)
+
+    def _check_names(self, now: float) -> None:
+        """Report if this node's name has another address by now, or if the name of a missing peer has none."""
+        own, missing = self._config.address, self._dialers.keys() - self._open.keys()
+        interval = _OWN_NAME_SOON_SECONDS if missing or self._dns_problem else _OWN_NAME_SECONDS
+        if now - self._own_name_asked > interval:
+            self._own_name_asked = now
+            self._resolver.refresh(own)
+        failures, present = self._resolver.failures, self._resolver.known.get(own)
+        problems = [f"DNS gives no address for {peer}: {failures[peer]}" for peer in sorted(missing & set(failures))]
+        if present and self._bound.isdisjoint(present):
+            problems.append(
+                f"{own} now has the address {present[0]}, but this node still listens on {min(self._bound)}: "
+                "restart its service"
+            )
+        if (problem := "; ".join(problems) or None) != self._dns_problem:
+            self._dns_problem = problem
+            if problem:
+                logger.warning("%s", problem)
+            self._receiver.on_dns_problem(problem)
 
     def _keep_later(self) -> None:
         loop = asyncio.get_running_loop()
@@ -427,18 +458,6 @@ class Transport:
 
     def _stalled(self, session: Session) -> None:
         session.close(f"it does not read: {session.backlog} bytes are waiting", level=logging.WARNING)
-
-
-async def _resolve(host: str, port: int) -> list[str]:
-    """Return the IP addresses of a host. Names are resolved in asyncio's executor, never on the loop (audit T3)."""
-    with contextlib.suppress(ValueError):
-        ipaddress.ip_address(host)
-        return [host]
-    require_memory_for_thread()
-    infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    if not infos:
-        raise OSError(f"{host} has no IP address")
-    return list(dict.fromkeys(str(info[4][0]) for info in infos))
 
 
 async def _listen(address: str) -> list[socket.socket]:
