@@ -94,7 +94,19 @@ def _brief(status: NodeStatus | str) -> str:
         return "the node does not answer"
     leader = f"{status['leader']} leads" if has_leader(status) else "there is no leader"
     reachable = sum(member["reachable"] for member in status["members"])
-    return f"{leader}, {reachable} of {len(status['members'])} members are reachable"
+    upgrade = ", an upgrade is unfinished" if _unfinished_upgrade(status) else ""
+    return f"{leader}, {reachable} of {len(status['members'])} members are reachable{upgrade}"
+
+
+def _unfinished_upgrade(status: NodeStatus) -> str | None:
+    """Say how the members' versions of this package differ, or which members keep the cluster on an old protocol."""
+    versions = {each["address"]: version for each in status["members"] if (version := each.get("package"))}
+    if len(set(versions.values())) > 1:
+        named = ", ".join(f"{address} runs {version}" for address, version in versions.items())
+        return f"{named}. Install the same version on all machines, and restart those that change."
+    if has_leader(status) and (protocol := status.get("protocol")) and protocol["waits_for"]:
+        return f"{', '.join(protocol['waits_for'])}. Start each such member with this version, or remove it."
+    return None
 
 
 def _of_group(alias: str, groups: Mapping[str, NodeStatus | str], now: float) -> Iterator[Finding]:
@@ -138,6 +150,8 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
     """Yield everything that somebody should know, in plain words."""
     yield from _of_this_node(status)
     yield from _of_members(status)
+    if upgrade := _unfinished_upgrade(status):
+        yield Finding(f"An upgrade of django-raftsqlite is unfinished: {upgrade}")
     if (snapshots := status.get("snapshots")) and snapshots.get("problem"):
         yield Finding(str(snapshots["problem"]))
     yield from _of_certificate(status, now)

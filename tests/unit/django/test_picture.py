@@ -124,6 +124,19 @@ def warned(told: dict[str, Any]) -> list[tuple[str, bool]]:
     return [(each.text, each.grave) for each in picture("default", told, [], NOW).warnings]
 
 
+@pytest.mark.parametrize(
+    "told",
+    [
+        {"of": {PEERS[1]: {"package": "0.2.0"}}},
+        {"protocol": {"used": 1, "speaks": [1, 2], "waits_for": [f"{PEERS[1]} has not been heard from"]}},
+    ],
+)
+def test_the_summary_names_an_unfinished_upgrade(told: dict[str, Any]) -> None:
+    shown = picture("default", status(**told), [], NOW)
+    assert shown.summary.startswith("Something to look at") and "an upgrade is unfinished" in shown.summary
+    assert [PEERS[1] in each.text for each in shown.warnings] == [True]
+
+
 def test_a_sound_group_has_nothing_to_warn_of() -> None:
     shown = picture("default", status(), [point(2.0), point(0.0)], NOW)
     assert shown.warnings == []
