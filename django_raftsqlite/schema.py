@@ -210,13 +210,14 @@ class DatabaseSchemaEditor(CompanionEditor):
 
     def alter_db_table(self, model, old_db_table, new_db_table):
         super().alter_db_table(model, old_db_table, new_db_table)
-        self._change_counters(_MERGE_COUNTERS, new_db_table)
+        self.change_counters(_MERGE_COUNTERS, new_db_table)
 
     def _copy_counter(self, table: str) -> None:
         """Give a table's counter of ids to the copy that a rebuild is about to create."""
-        self._change_counters(_COPY_COUNTER, table)
+        self.change_counters(_COPY_COUNTER, table)
 
-    def _change_counters(self, sql: str, table: str) -> None:
+    def change_counters(self, sql: str, table: str) -> None:
+        """Run a statement on a table's row in ``sqlite_sequence``, if the database has any counter of ids."""
         if not self.collect_sql and self.look_up("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):
             self.look_up(sql, strip_quotes(table))
 

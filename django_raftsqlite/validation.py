@@ -14,13 +14,15 @@ from .checks import caches as cache_checks
 from .checks import compatibility as compatibility_checks
 from .checks import contrib as contrib_checks
 from .checks import libraries as library_checks
+from .checks import migrations as migration_checks
 from .checks import moving as moving_checks
 from .checks import node as node_checks
 from .checks import search as search_checks
 from .checks import settings as settings_checks
 from .checks import site as site_checks
 from .checks import storages as storage_checks
-from .configuration import Configuration, configure, find_problems
+from .configuration import TEST, Configuration, configure, find_problems
+from .consistency import reads
 from .node.start.members_file import is_alone
 from .status import aliases
 
@@ -40,6 +42,9 @@ class DatabaseValidation(BaseDatabaseValidation):
             readable = _is_readable(configuration)
             found += compatibility_checks.of_database(self.connection) if readable else ()
             found += contrib_checks.of_migrations(self.connection, configuration, readable=readable)
+            if readable and not settings_dict.get(TEST) and not migration_checks.before_migrating.get():
+                with reads("local"):
+                    found += migration_checks.of_tables(self.connection)
         return found
 
 
@@ -61,6 +66,7 @@ def check_settings(
     found += library_checks.of_tracing(configurations)
     found += moving_checks.of_aliases(configurations)
     found += moving_checks.of_comparisons(configurations)
+    found += migration_checks.of_skipped(configurations)
     found += storage_checks.of_storages()
     found += site_checks.of_migrate(configurations)
     found += compatibility_checks.of_constraints(configurations)

@@ -8,11 +8,12 @@ from typing import Any
 
 from django.db import OperationalError
 
-from ..sqlite.sql.create_table import Clause, joined, written_columns
+from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import Token, folded, quoted, without_comments
 from .advice import is_refusal
+from .rebuild import rebuild_as
 from .reporting import warn_of_drop
-from .stored import Part, Table, needing, read_table, savepoint, views_of, without_parts
+from .stored import Part, Table, needing, read_table, savepoint
 
 BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" (?:/\*.*\*/ )?ON "[^"]*" \((.*)\)')
 """The index of a field or of ``unique_together``, whose name may be that of a former table or column."""
@@ -102,12 +103,5 @@ def _drop_clauses(editor: Any, name: str, clauses: Sequence[Clause]) -> None:
         for clause in clauses:
             editor.execute(f"ALTER TABLE {quoted(name)} DROP CONSTRAINT {quoted(str(clause.name))}", None)
         return
-    table, copy = read_table(editor, name), f"new__{name}"
-    columns = ", ".join(map(quoted, written_columns(table.clauses)))
-    definition = joined([clause for clause in table.clauses if clause not in clauses])
-    with without_parts(editor, [*dict.fromkeys([*views_of(editor, name), *table.parts])]):
-        editor._copy_counter(name)
-        editor.execute(f"CREATE TABLE {quoted(copy)} ({definition}){table.options}", None)
-        editor.execute(f"INSERT INTO {quoted(copy)} ({columns}) SELECT {columns} FROM {quoted(name)}", None)
-        editor.execute(f"DROP TABLE {quoted(name)}", None)
-        editor.alter_db_table(None, copy, name)
+    table = read_table(editor, name)
+    rebuild_as(editor, table._replace(clauses=[clause for clause in table.clauses if clause not in clauses]))

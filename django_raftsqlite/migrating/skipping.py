@@ -61,6 +61,8 @@ class Skipped(NamedTuple):
 
 trial_log: ContextVar[list[Skipped] | None] = ContextVar("trial_log", default=None)
 """During a trial, the list that gets the skipped statements. All migrations then count as listed."""
+skipped_in: ContextVar[set[str] | None] = ContextVar("skipped_in", default=None)
+"""While `migrate` runs, the set that gets each alias in which a listed migration skips a statement."""
 
 
 class Skipper:
@@ -127,6 +129,8 @@ class Skipper:
             log.append(skipped)
         elif is_listed:
             inform(f'Skipped in {skipped.migration}, as "{OPTION}" says ({skipped.kind}): {skipped}')
+            if (aliases := skipped_in.get()) is not None:
+                aliases.add(connection.alias)
         elif skipped.of_empty_table:
             warn(f"Skipped in {skipped.migration}, because the table is empty. With rows, this would fail: {skipped}")
         else:

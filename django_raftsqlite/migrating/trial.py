@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import io
+import re
 import tempfile
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -15,7 +16,7 @@ from typing import Any, NoReturn
 from django.apps import apps
 from django.conf import settings
 from django.core.management import call_command
-from django.db import InterfaceError, connections, router
+from django.db import InterfaceError, connections
 from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
@@ -26,6 +27,7 @@ from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..consistency import used_databases
 from ..node.registry import close_node
 from .advice import OPTION, file_of
+from .comparing.database import compare
 from .reporting import announcer
 from .skipping import Skipped, listed, trial_log
 
@@ -33,14 +35,10 @@ MAX_FAILURES = 5
 """The number of failed migrations at which a trial ends. The later ones mostly follow from the first."""
 
 _KEPT_OPTIONS = ("functions", "collation", "round_decimals", OPTION)
-_COLUMNS = (
-    """SELECT lower(name), "notnull" AND dflt_value IS NULL AND NOT hidden AND NOT pk FROM pragma_table_xinfo(?)"""
-)
-"""A table's columns, each with whether an INSERT must name it."""
 _CONSEQUENCES = {
     "rows": "`raft copy` brings the rows. A database for tests lacks those that the statement would have added.",
-    "constraint": "A skipped constraint is not enforced, or not removed. Declare it in the model's Meta.constraints.",
-    "index": "Queries that need a skipped index are slower. Declare it in the model's Meta.indexes.",
+    "constraint": "A skipped constraint is not enforced, or not removed. Declare it, unless a model does.",
+    "index": "A skipped index is missing, or not removed. Declare it, unless a model does.",
     "trigger": "A skipped trigger never fires. Do its work in the model, or write it for SQLite in a new migration.",
     "function": 'SQL that calls a skipped function fails. Register one of that name with OPTIONS["functions"].',
     "view": "Queries on a skipped view fail. Write it for SQLite in a new migration.",
@@ -131,6 +129,7 @@ class Outcome:
     listed: list[str]
     skipped: list[Skipped] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     @property
     def needed(self) -> list[str]:
@@ -157,6 +156,7 @@ class Outcome:
             yield from (f'    "{name}",' for name in self.needed)
             yield "]"
         yield from self.failures
+        yield from self.notes
         if not self.failures:
             condition = "" if self.passed else " with that list"
             yield f'All migrations of "{self.alias}" run on an empty database{condition}.'
@@ -178,33 +178,55 @@ class Trial:
         return [line for outcome in self.outcomes for line in outcome.lines()]
 
 
-def try_migrations() -> Trial:
-    """Migrate a temporary database for each of the project's, and skip all that the option could skip."""
+def try_migrations(progress: Callable[[str], object] = lambda _: None) -> Trial:
+    """Migrate a temporary database for each of the project's, and skip all that the option could skip.
+
+    ``progress`` gets a line before each migration.
+    """
     real = [alias for alias, given in connections.settings.items() if not given["ENGINE"].endswith(".dummy")]
     real.sort(key=lambda alias: (bool(connections.settings[alias]["TEST"].get("MIRROR")), alias != "default"))
     with temporary_databases(), redirect_stdout(io.StringIO()):
         firsts: dict[str, str] = {}
         for alias in real:
             firsts.setdefault(connections.settings[alias]["NAME"], alias)
-        return Trial([_try(connections[alias]) for alias in firsts.values()])
+        return Trial([_try(connections[alias], progress) for alias in firsts.values()])
 
 
-def _try(connection: Any) -> Outcome:
+class _Progress(io.StringIO):
+    """Takes the output of `migrate`, which may be any app's command, and passes on the names of the migrations."""
+
+    def __init__(self, alias: str, progress: Callable[[str], object]) -> None:
+        super().__init__()
+        self._alias, self._progress = alias, progress
+
+    def write(self, text: str) -> int:
+        if found := re.match(r" *Applying (\S+)\.\.\.", text):
+            self._progress(f'Trying {found[1]} for "{self._alias}"')
+        return len(text)
+
+
+def _try(connection: Any, progress: Callable[[str], object]) -> Outcome:
     outcome = Outcome(connection.alias, listed(connection))
     with ExitStack() as stack:
         stack.callback(trial_log.reset, trial_log.set(outcome.skipped))
         stack.callback(announcer.reset, announcer.set(lambda *_: None))
-        while not _migrate(connection, outcome.failures):
+        while not _migrate(connection, outcome.failures, _Progress(connection.alias, progress)):
             pass
     if not outcome.failures:
-        outcome.failures += _mismatches(connection, has_skipped=bool(outcome.needed))
+        # The models were loaded for the former database, and an app such as Wagtail's search has others here.
+        others = apps.app_configs.keys() - {name.partition(".")[0] for name in outcome.needed}
+        for text, remedy in compare(connection, only_migrated=others):
+            if remedy:
+                outcome.failures += [text, remedy]
+            else:
+                outcome.notes.append(text)
     return outcome
 
 
-def _migrate(connection: Any, failures: list[str]) -> bool:
+def _migrate(connection: Any, failures: list[str], output: _Progress) -> bool:
     """Run `migrate`, and return whether the trial is over. A migration that fails is named, and marked as applied."""
     try:
-        call_command("migrate", database=connection.alias, run_syncdb=True, interactive=False, verbosity=0)
+        call_command("migrate", database=connection.alias, run_syncdb=True, interactive=False, stdout=output)
     except Exception as error:
         frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
         migrations = [each.f_locals["migration"] for each in frames if each.f_code.co_name == "apply_migration"]
@@ -218,21 +240,3 @@ def _migrate(connection: Any, failures: list[str]) -> bool:
         if migrations:
             failures.append("The later migrations were not tried.")
     return True
-
-
-def _mismatches(connection: Any, *, has_skipped: bool) -> Iterator[str]:
-    """Name what the models need and a skipped statement has not created, and the columns that fail their inserts."""
-    for model in apps.get_models(include_auto_created=True):
-        meta, table = model._meta, model._meta.db_table
-        if not meta.can_migrate(connection) or not router.allow_migrate_model(connection.alias, model):
-            continue
-        stored = dict(connection.schema_editor().look_up(_COLUMNS, table))
-        declared = {str(each.column).lower() for each in meta.local_concrete_fields if each.db_type(connection)}
-        if has_skipped and (lacking := ", ".join(sorted(declared - stored.keys()))):
-            what = f"the column {lacking} of" if stored else "the table"
-            yield f"After the migrations, {what} {table} is missing. Create it in a new migration."
-        for column in (name for name, is_required in stored.items() if is_required and name not in declared):
-            yield (
-                f"After the migrations, {table} has the NOT NULL column {column}, which its model lacks, so each "
-                f'insert fails. Add a migration with RunSQL("ALTER TABLE {table} DROP COLUMN IF EXISTS {column}").'
-            )

@@ -266,7 +266,7 @@ def test_one_trial_prints_the_list_with_which_migrate_works_and_touches_nothing(
         ),
         (
             'migrations.RunSQL("ALTER TABLE shop_page ADD IF NOT EXISTS n int")',
-            "the column n of shop_page is missing",
+            "The column n is missing",
         ),
         ('migrations.RunSQL("ALTER TABLE shop_page ADD m int NOT NULL")', "the NOT NULL column m, which"),
     ],

@@ -16,6 +16,7 @@ from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, transaction
 
 from ...backups.progress import Progress
+from ...checks.migrations import before_migrating, of_tables
 from ...common.clock import monotonic
 from ...configuration import TEST
 from ...consistency import reads
@@ -25,6 +26,8 @@ from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
 from ...migrating.advice import advice_for
 from ...migrating.reporting import announcer
+from ...migrating.skipping import skipped_in
+from ...postgresql.marker import stored_compatibility
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
@@ -86,6 +89,13 @@ class Command(Overridden):
         finally:
             announcer.reset(before)
 
+    def check(self, *args: Any, **kwargs: Any) -> None:
+        before = before_migrating.set(True)
+        try:
+            super().check(*args, **kwargs)
+        finally:
+            before_migrating.reset(before)
+
     def _announce(self, _level: int, text: str) -> None:
         self.stdout.write(f"\n    {text}", ending="")  # between "Applying ..." and "OK"
         self.stdout.flush()
@@ -96,7 +106,8 @@ class Command(Overridden):
         only_looks = options.get("plan") or options.get("check_unapplied")
         nested = connection.in_atomic_block or alias in _migrating.get()
         if only_looks or nested or not has_node(connection) or connection.settings_dict.get(TEST):
-            return super().handle(*args, **options)
+            with self._comparing(connection, is_new=False):
+                return super().handle(*args, **options)
         self._connection, self._held = connection, None
         self._transaction = ExitStack()
         verbose = bool(options.get("verbosity", 1))
@@ -106,7 +117,9 @@ class Command(Overridden):
             self._lock(stack, options.get("lock_wait", WAIT_SECONDS), verbose=verbose)
             if self._no_leader is not None:
                 stack.enter_context(reads("local", using=alias))
-            with self._transaction:
+            may_be_new = self._no_leader is None and getattr(connection, "compatibility", None) == "postgresql"
+            is_new = may_be_new and stored_compatibility(connection) is None
+            with self._comparing(connection, is_new=is_new), self._transaction:
                 output = super().handle(*args, **options)
             if self._no_leader is None:
                 self._build_indexes(verbose=verbose)
@@ -119,6 +132,18 @@ class Command(Overridden):
         super().migration_progress_callback(action, migration, fake)
         if self._connection is not None and action in {"apply_start", "unapply_start"}:
             self._transaction.enter_context(self._one_migration(atomic=migration.atomic))
+
+    @contextmanager
+    def _comparing(self, connection: Any, *, is_new: bool) -> Iterator[None]:
+        """Name the tables that differ from their models, if the block has built the database or skipped SQL."""
+        before = skipped_in.set(aliases := set[str]())
+        try:
+            yield
+        finally:
+            skipped_in.reset(before)
+        for message in of_tables(connection) if is_new or connection.alias in aliases else ():
+            if not message.is_silenced():
+                self.stderr.write(f"({message.id}) {message.msg}\n{message.hint or ''}", self.style.WARNING)
 
     def _lock(self, stack: ExitStack, wait: float, *, verbose: bool) -> None:
         """Hold the lock until ``stack`` ends. Without a leader, the command may still find nothing to do.

@@ -47,7 +47,11 @@ def run(context: Context) -> None:
 
     more = [path for each in context.options["more"] for path in _paths(each)]
     # The trial comes first, since a migration may ask for the vendor when it is imported.
-    trial = try_migrations() if context.options["try_migrations"] else None
+    trial = (
+        try_migrations(lambda line: context.command.stderr.write(line, str))
+        if context.options["try_migrations"]
+        else None
+    )
     found = Assessment(more)
     sections = {
         "System checks": found.checks,

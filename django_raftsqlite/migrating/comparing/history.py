@@ -1,0 +1,83 @@
+"""What migrations have done to indexes and constraints behind Django's back. None of their code is run."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterable, Iterator
+from types import CodeType
+from typing import Any
+
+from django.db.migrations import RemoveConstraint
+
+from ...sqlite.text import folded
+from .rules import Rule, words_of
+
+_NAMED = re.compile(
+    r" (drop )?(?:index|(?<!validate )constraint) (?:concurrently )?(?:if (?:not )?exists )?"
+    r"(\S+(?: [.,] (?!drop |add )\S+)*)"
+)
+
+
+class History:
+    """The last word of the migrations' own SQL and state operations on each name, in lower case.
+
+    ``dropped`` has the names that were meant to go, and ``created`` the SQL that was meant to create the others.
+    """
+
+    def __init__(self, migrations: Iterable[Any]) -> None:
+        self.dropped: set[str] = set()
+        self.created: dict[str, str] = {}
+        self._texts: list[str] = []
+        for migration in migrations:
+            self._read(migration.operations)
+
+    def has_written(self, rule: Rule) -> bool:
+        """Return whether a stored rule is what a migration's own SQL has asked for."""
+        text = _spaced(rule.text)
+        return any(text in each for each in ([self.created.get(rule.name, "")] if rule.name else self._texts))
+
+    def _read(self, operations: Iterable[Any], *, only_state: bool = False) -> None:
+        for operation in operations:
+            self._read(getattr(operation, "state_operations", ()), only_state=True)
+            self._read(getattr(operation, "database_operations", ()))
+            if isinstance(operation, RemoveConstraint):
+                self._note(operation.name, is_dropped=True)
+            elif name := getattr(getattr(operation, "constraint", getattr(operation, "index", None)), "name", None):
+                self._note(name, self.created.get(folded(name), "") if only_state else None)
+            for sql in _strings([getattr(operation, "sql", None), getattr(operation, "code", None)]):
+                if re.search(r"(?i)\b(?:index|table)\b", sql):
+                    self._read_sql(_spaced(f"{sql}\n;"))
+
+    def _read_sql(self, text: str) -> None:
+        self._texts.append(text)
+        for drops, listed in _NAMED.findall(text):
+            for name in listed.split(" , "):
+                self._note(name.split()[-1], None if drops else text, is_dropped=bool(drops))
+
+    def _note(self, name: str, sql: str | None = None, *, is_dropped: bool = False) -> None:
+        name = folded(name)
+        self.dropped.discard(name)
+        self.created.pop(name, None)
+        if is_dropped:
+            self.dropped.add(name)
+        elif sql is not None:
+            self.created[name] = sql
+
+
+def _spaced(sql: str) -> str:
+    return f" {' '.join(words_of(sql))} "
+
+
+def _strings(value: Any) -> Iterator[str]:
+    """Yield the texts of RunSQL, or those that a function of RunPython contains or takes from its module."""
+    if type(value) is str:
+        yield value
+    elif type(value) in {list, tuple}:
+        for each in value:
+            yield from _strings(each)
+    elif isinstance(value, CodeType):
+        yield from _strings(value.co_consts)
+    elif inspect.isfunction(value):
+        used = map(value.__globals__.get, value.__code__.co_names)
+        yield from _strings([value.__code__, *(each for each in used if type(each) in {str, list, tuple})])

@@ -1,0 +1,220 @@
+"""A table that differs from its model is named, with SQL that mends it. What a site keeps on purpose is not."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.contrib.postgres.fields import ArrayField
+from django.contrib.postgres.indexes import GinIndex
+from django.db import IntegrityError, OperationalError, connection, models
+from django.db import migrations as ops
+from django.db.migrations.state import ProjectState
+from django.db.models import F, Q
+from django.db.models.functions import Lower, Now
+
+from django_raftsqlite.migrating.comparing.history import History
+from django_raftsqlite.migrating.comparing.tables import Comparison
+from tests.support.setups import POSTGRESQL
+
+from .databases import Databases, as_default
+from .test_columns import applied, text
+from .test_old_migrations import MIGRATION, STEPS, project
+from .test_raw_migrations import TRIGGER, sql, tables
+
+
+@pytest.fixture
+def state(databases: Databases, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProjectState]:
+    with as_default(databases.here), tables() as state:
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "skip_postgresql_sql", ["queries.name"])
+        sql("INSERT INTO queries_row (code, note, log_id) VALUES ('a', '1', 1), ('b', '2', 1)")
+        yield state
+
+
+def skipped(*operations: Any, statement: str = "DO $$ BEGIN END $$") -> Any:
+    return ops.RunSQL([statement], state_operations=list(operations))
+
+
+def compared(state: ProjectState, operations: list[Any]) -> Comparison:
+    migration = ops.Migration("name", "queries")
+    migration.operations = operations
+    return Comparison(connection, state.apps.get_model("queries", "Row"), lambda: History([migration]))
+
+
+def mend(state: ProjectState, found: Comparison) -> None:
+    migration = ops.Migration("unlisted", "queries")
+    migration.operations = [ops.RunSQL(found.statements)]
+    with connection.schema_editor() as editor:
+        migration.apply(state.clone(), editor)
+
+
+def unique(*expressions: Any, **options: Any) -> Any:
+    return ops.AddConstraint("Row", models.UniqueConstraint(*expressions, name="Rule", **options))
+
+
+def check(**lookups: Any) -> Any:
+    return ops.AddConstraint("Row", models.CheckConstraint(condition=Q(**lookups), name="Rule"))
+
+
+def note(field: Any) -> Any:
+    return ops.AlterField("Row", "note", field)
+
+
+def by_hand(_: Any, editor: Any) -> None:
+    editor.execute(BY_HAND)
+
+
+BY_HAND = 'create unique index "Rule" on queries_row (lower(code))'
+REMOVE = ops.RemoveConstraint("Row", "Rule")
+INDEX = ops.AddIndex("Row", models.Index(fields=["-note", "code"], name="Rule"))
+TOGETHER = ops.AlterUniqueTogether("Row", {("code", "log")})
+TAGS = ops.AddField("Row", "tags", ArrayField(text(9), default=list))
+LOOSE = ops.AlterField("Row", "log", models.ForeignKey("queries.Log", models.CASCADE, db_constraint=False))
+DOUBLE = models.GeneratedField(expression=F("log") * 2, output_field=models.IntegerField(), db_persist=True)
+DIFFERENT = [
+    ([skipped(unique(fields=["code", "log"]))], "unique constraint Rule on (code, log_id) is missing"),
+    ([skipped(unique(Lower("code"), condition=Q(note__contains="5 %")))], "Rule on (code, note) is missing"),
+    ([skipped(unique(fields=["note"], nulls_distinct=False))], "Rule on (note) is missing"),
+    ([skipped(note(text(9, null=True, unique=True)))], "unique constraint on (note) is missing"),
+    ([skipped(TOGETHER)], "on (code, log_id) is missing"),
+    ([skipped(check(id__gt=0))], "check Rule on (id) is missing"),
+    ([skipped(INDEX)], "index Rule on (code, note) is missing"),
+    ([skipped(note(text(9, null=True, db_index=True)))], "on (note) is missing"),
+    ([TAGS, skipped(ops.AddIndex("Row", GinIndex(fields=["tags"], name="gin")))], "gin on (tags) is missing"),
+    (
+        [LOOSE, skipped(ops.AlterField("Row", "log", models.ForeignKey("queries.Log", models.CASCADE)))],
+        "foreign key on (log_id) is missing",
+    ),
+    ([skipped(LOOSE)], "foreign key on (log_id) is left over"),
+    ([unique(fields=["code"]), skipped(REMOVE)], "Rule on (code) is left over"),
+    ([unique(Lower("code")), skipped(REMOVE), note(models.TextField())], "Rule on (code) is left over"),
+    ([note(text(9, unique=True)), skipped(note(text(9)))], "unique constraint on (note) is left over"),
+    ([TOGETHER, skipped(ops.AlterUniqueTogether("Row", set()))], "on (code, log_id) is left over"),
+    ([check(id__gt=0), skipped(REMOVE)], "check Rule on (id) is left over"),
+    ([note(models.PositiveIntegerField()), skipped(note(models.IntegerField()))], "check on (note) is left over"),
+    ([ops.RunSQL(BY_HAND), skipped(statement='DROP INDEX IF EXISTS a, public."Rule" CASCADE')], "is left over"),
+    ([INDEX, skipped(ops.RemoveIndex("Row", "Rule"), statement="drop index concurrently rule")], "is left over"),
+    ([check(id__gt=-5), skipped(REMOVE, check(id__gt=0))], "is not the one"),
+    ([unique(fields=["code"]), skipped(REMOVE, unique(fields=["code"], condition=Q(id__gt=1)))], "is not the one"),
+    ([unique(fields=["note"]), skipped(REMOVE, unique(fields=["note"], nulls_distinct=False))], "is not the one"),
+    ([skipped(TAGS)], "column tags is missing"),
+    ([skipped(ops.AddField("Row", "at", models.DateTimeField(db_default=Now())))], "column at is missing"),
+    ([skipped(ops.AddField("Row", "double", DOUBLE))], "column double is missing"),
+    ([skipped(ops.RemoveField("Row", "code"))], "NOT NULL column code"),
+    ([skipped(note(text(9)))], "note allows NULL"),
+    ([note(text(9)), skipped(note(text(9, null=True)))], "note refuses NULL"),
+    ([skipped(note(models.IntegerField(null=True)))], "another type"),
+    ([skipped(note(text(9, null=True, db_collation="nocase")))], "another collation"),
+    ([note(text(9, db_default="a")), skipped(note(text(9, db_default="b")))], "db_default"),
+]
+
+
+@pytest.mark.parametrize(("operations", "told"), DIFFERENT)
+def test_a_difference_is_named_and_its_sql_mends_it(state: ProjectState, operations: list[Any], told: str) -> None:
+    state = applied(state, *operations)
+    found = compared(state, operations)
+    assert [told in each for each in found.differences] == [True], found.differences
+    mend(state, found)
+    after = compared(state, operations)
+    assert after.differences == after.notes == []
+    assert sql("SELECT id, code, CAST(note AS text) FROM queries_row ORDER BY id") == [(1, "a", "1"), (2, "b", "2")]
+
+
+@pytest.mark.parametrize(
+    "operations",
+    [
+        [ops.RunSQL(BY_HAND, 'DROP INDEX "Rule"'), note(models.TextField())],
+        [ops.RunPython(by_hand)],
+        [ops.RunSQL(BY_HAND, state_operations=[unique(Lower("code"))])],
+        [unique(fields=["code"]), REMOVE, ops.RunSQL(BY_HAND)],
+        [ops.RunSQL("CREATE UNIQUE INDEX other ON queries_row (LOG_ID, code ASC)", state_operations=[TOGETHER])],
+        [ops.RunSQL("ALTER TABLE queries_row ADD CONSTRAINT own CHECK (id > 0)")],
+        [ops.RunSQL("ALTER TABLE queries_row ADD more int NOT NULL DEFAULT 1 CHECK (more > 0)")],
+        [note(text(9, null=True, unique=True)), skipped(ops.RemoveField("Row", "note"))],
+        [INDEX, skipped(ops.RemoveIndex("Row", "Rule"))],
+        [TOGETHER, ops.RenameField("Row", "code", "key"), note(text(99, null=True))],
+        [check(code__in=["a", "b"]), skipped(REMOVE, check(code__in=["b", "a"]))],
+    ],
+)
+def test_what_is_meant_or_only_written_differently_is_no_difference(
+    state: ProjectState, operations: list[Any]
+) -> None:
+    found = compared(applied(state, *operations), operations)
+    assert found.differences == found.notes == []
+
+
+def test_a_constraint_of_which_no_migration_knows_gets_only_a_note(state: ProjectState) -> None:
+    sql(BY_HAND)
+    found = compared(state, [])
+    assert found.differences == [] and 'DROP INDEX IF EXISTS "Rule"' in found.notes[0]
+
+
+def test_a_mending_rebuild_keeps_the_counter_and_all_that_is_undeclared(state: ProjectState) -> None:
+    own = [BY_HAND, TRIGGER, "ALTER TABLE queries_row ADD more int", "UPDATE queries_row SET more = 7"]
+    operations = [note(text(9, unique=True)), ops.RunSQL(own), skipped(note(text(9)), TAGS, TOGETHER)]
+    state = applied(state, *operations)
+    sql("DELETE FROM queries_row WHERE id = 2")
+    mend(state, compared(state, operations))
+    rows = state.apps.get_model("queries", "Row").objects
+    assert rows.create(code="c", note="1", log_id=1).id == 3
+    with pytest.raises(IntegrityError):
+        rows.create(code="C", log_id=1)
+    assert sql("UPDATE queries_row SET code = 'd' WHERE id = 1 RETURNING more") == [(7,)]
+    assert ("d",) in sql("SELECT note FROM queries_log")
+    assert compared(state, operations).differences == []
+
+
+def test_a_mending_rebuild_refuses_a_table_that_has_got_another_column(state: ProjectState) -> None:
+    state = applied(state, skipped(LOOSE))
+    found = compared(state, [])
+    sql("ALTER TABLE queries_row ADD more int")
+    with pytest.raises(OperationalError, match="number of result columns"):
+        mend(state, found)
+
+
+def test_the_trial_migrate_and_the_check_print_the_same_mending_migration(tmp_path: Path) -> None:
+    def manage(*words: str) -> tuple[int, str]:
+        command = [sys.executable, "-m", "django", *words]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=site.environment, capture_output=True, text=True, check=False
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    field = "models.IntegerField(null=True, unique=True)"
+    steps = [
+        STEPS[0],
+        'migrations.AddField("Page", "n", models.IntegerField(null=True))',
+        'migrations.RunSQL("CREATE UNIQUE INDEX CONCURRENTLY u ON shop_page (n)", '
+        f'state_operations=[migrations.AlterField("Page", "n", {field})])',
+    ]
+    options = POSTGRESQL | {"skip_postgresql_sql": ["shop.0003_step", "shop.0002"]}
+    database = {"ENGINE": "django_raftsqlite", "NAME": "db", "OPTIONS": options}
+    site = project(tmp_path, database, steps, f"from django.db import models\nclass Page(models.Model): n = {field}")
+    checking = ("check", "--database", "default")
+    assert "W067" not in manage("migrate", "shop", "0001")[1], "an unapplied migration is no difference"
+    results = [manage("raft", "assess", "--try-migrations"), manage("migrate"), manage(*checking)]
+    assert [status for status, _ in results] == [1, 0, 0], results
+    assert "Trying shop.0002_step" in results[0][1] and 'migrations of "default" run' not in results[0][1]
+    assert set(re.findall(r'lists "(.*)", but.*\n.*such as "(.*)"', results[2][1])) == {
+        ("shop.0002", "shop.0002_step")
+    }
+    (remedy,) = {" ".join(re.findall(r"(?s)migrations.RunSQL\(.*?\]\)", said)[0].split()) for _, said in results}
+    (tmp_path / "shop/migrations/0004_mend.py").write_text(MIGRATION.format([("shop", "0003_step")], remedy))
+    assert "W067" not in manage("migrate")[1] + manage(*checking)[1]
+
+
+def test_a_new_database_is_compared_though_nothing_was_skipped(tmp_path: Path) -> None:
+    step = f"migrations.SeparateDatabaseAndState(state_operations=[{STEPS[0]}])"
+    database = {"ENGINE": "django_raftsqlite", "NAME": "db", "OPTIONS": POSTGRESQL}
+    site = project(tmp_path, database, [step], "from django.db import models\nclass Page(models.Model): pass")
+    site.use("new", 'INSTALLED_APPS += [f"django.contrib.{each}" for each in ("auth", "contenttypes", "sites")]')
+    code = "import sys; from django.core.management import call_command; call_command('migrate', stderr=sys.stdout)"
+    said = site.run("-m", "django", "shell", "-v0", "-c", code)
+    assert re.findall(r"067\) default: (.*)\n *(.*)", said) == [
+        ("The table shop_page differs from its model shop.Page:", "The table is missing.")
+    ]
