@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -23,8 +24,9 @@ from ..postgresql.collation.names import meaning_of
 from ..validation import check_alias
 from . import comparisons, raw_sql, sources
 from .comparisons import Guards, Unused
-from .dialect import Dialect
+from .dialect import Dialect, Verdict
 
+_SQL_SUFFIXES: Final = (".sql", ".psql", ".pgsql")
 _SEQUENCES: Final = re.compile(r"(?i)\b(?:setval|nextval|currval|last_value|restart)\b")
 """The statements that ``migrating/sequences.py`` translates."""
 _OMITTED: Final = frozenset({"raftsqlite.W006", "raftsqlite.W064"})
@@ -49,19 +51,24 @@ class Assessment:
 
     ``migrations`` has the statements of migrations that SQLite refuses, and ``sql`` all other SQL and expressions.
     ``guarded`` has the SQL that a comparison keeps from running, and ``unseen`` what could not be read.
+    ``left_out`` has the reason for each folder that was not searched.
     """
 
     def __init__(self, more: Iterable[Path] = ()) -> None:
         database = connections.settings[DEFAULT_DB_ALIAS]
         options, is_file = database["OPTIONS"], "sqlite" in database["ENGINE"]
         self.postgresql: bool = not is_file or options.get("compatibility") == "postgresql"
-        self.files = [*map(Path, sources.python_files([*sources.project_folders(), *more]))]
+        paths, self.left_out = sources.find_files([*sources.project_folders(), *more], (".py", *_SQL_SUFFIXES))
+        self.files = [Path(each) for each in paths if not each.lower().endswith(_SQL_SUFFIXES)]
+        self.sql_files = [Path(each) for each in paths if each.lower().endswith(_SQL_SUFFIXES)]
         self.comparisons: list[Finding] = []
         self.sql: list[Finding] = []
         self.migrations: list[Finding] = []
         self.guarded: list[Finding] = []
         self.unseen: list[Finding] = []
         self._skipped = options.get(OPTION) or ()
+        self._contents: dict[str, bytes] = {}
+        """The source of each migration, by its name."""
 
         file = Path(database["NAME"]) if is_file else None
         messages = [*left_behind({DEFAULT_DB_ALIAS: file}, postgresql=self.postgresql)]
@@ -86,9 +93,14 @@ class Assessment:
         configuration = configure(connection.alias, connection.settings_dict)
         self._guards = Guards(sources.mentioning(self.files, comparisons.may_compare), postgresql=self.postgresql)
         with closing(Dialect(configuration.node.registrars, postgresql=self.postgresql)) as dialect:
-            for path in self.files:
+            for path in (*self.files, *self.sql_files):
                 try:
+                    if path.name.lower().endswith(_SQL_SUFFIXES):
+                        self._read_script(path, dialect)
+                        continue
                     source = sources.Source(path)
+                    if sources.is_migration(path):
+                        self._contents[_label(path)] = source.content
                     self.comparisons += self._comparisons(source)
                     self._read_sql(source, dialect)
                     self.sql += _expressions(source, connection) if self.postgresql else ()
@@ -121,12 +133,24 @@ class Assessment:
                 if (key := (line, *verdict.advice[:1])) in seen and sql.shape is raw_sql.Shape.FRAGMENT:
                     continue
                 seen.add(key)
-                if not verdict.advice:
-                    self.unseen.append(Finding(path, line, "this SQL is put together at run time"))
-                elif not (is_migration and verdict.refused):
-                    self.sql.append(Finding(path, line, verdict.what, verdict.advice))
-                elif not _SEQUENCES.search(verdict.sql) and _label(source.path) not in self._skipped:
-                    self.migrations.append(Finding(path, line, verdict.what, verdict.advice))
+                self._record(path, line, verdict, [_label(source.path)] if is_migration else [])
+
+    def _read_script(self, path: Path, dialect: Dialect) -> None:
+        """Read a file of SQL. It belongs to the migrations that mention it, or have its name."""
+        text, mention = sources.read_sql(path), re.compile(rb"""["'/]%b["']""" % re.escape(os.fsencode(path.name)))
+        users = [name for name, code in self._contents.items() if name == _label(path) or mention.search(code)]
+        sql = raw_sql.RawSql(ast.Constant(text), text, raw_sql.Shape.STATEMENTS)
+        for verdict in dialect.judge(sql, is_old=bool(users)):
+            self._record(sources.shown(path), verdict.lines + 1, verdict, users)
+
+    def _record(self, path: str, line: int, verdict: Verdict, migrations: list[str]) -> None:
+        """File a verdict on a statement that these migrations run."""
+        if not verdict.advice:
+            self.unseen.append(Finding(path, line, "this SQL is put together at run time"))
+        elif not (migrations and verdict.refused):
+            self.sql.append(Finding(path, line, verdict.what, verdict.advice))
+        elif not _SEQUENCES.search(verdict.sql) and not set(migrations).issubset(self._skipped):
+            self.migrations.append(Finding(path, line, verdict.what, verdict.advice))
 
     def unread_packages(self) -> list[str]:
         """Return the top-level packages of the apps of which no file was read."""
@@ -147,11 +171,14 @@ class Assessment:
 
 
 def _expressions(source: sources.Source, connection: Any) -> Iterator[Finding]:
-    """Yield the expressions that work only on PostgreSQL."""
+    """Yield the expressions that work only on PostgreSQL, or have other SQL there."""
     path = sources.shown(source.path)
     for own in raw_sql.only_for_postgresql(source):
         what = f"{own.name}.as_postgresql() will not be called."
         yield Finding(path, own.lineno, what, ["Add as_sqlite(), which computes the same."])
+    for line, name in raw_sql.fallbacks(source):
+        advice = 'Make it compute what PostgreSQL does. If it does, add the comment "# raftsqlite" to the line.'
+        yield Finding(path, line, f"{name}.as_sqlite() will be called in production.", [advice])
     for node in source.nodes:
         if isinstance(node, ast.Call) and sources.last_name(node) == "Collate":
             for each in (*node.args[1:], *(each.value for each in node.keywords if each.arg == "collation")):

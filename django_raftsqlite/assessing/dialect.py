@@ -10,6 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import apsw
@@ -109,8 +110,14 @@ RULES: Final = (
         silent=True,
     ),
     Rule(
-        r"^(?: |SELECT (?:(?! FROM ).)*?)(?:date_trunc\('|\b(?:min|max)\([\w.]*__date__\))",
-        "A date that raw SQL computes reaches Python as text. Parse it, or use Django's Trunc, Min or Max.",
+        r"^(?: |SELECT (?:(?! FROM ).)*?)\b(?:min|max)\([\w.]*__date__\)",
+        "A date that raw SQL computes reaches Python as text. Parse it, or use Django's Min or Max.",
+        silent=True,
+    ),
+    Rule(
+        r"(?<!\bdate\()\bdate_trunc ?\(|^(?: |SELECT (?:(?! FROM ).)*?)\bdate_trunc ?\(",
+        "date_trunc() gives text here, such as '2026-03-01 00:00:00', which equals no date or aware datetime. Use "
+        "Django's Trunc, or compare date(date_trunc(...)) with a date.",
         silent=True,
     ),
     Rule(r"'uuid'", "A UUID is stored as 32 digits here. Write it without hyphens.", silent=True),
@@ -137,7 +144,7 @@ _KINDS: Final = {
     **dict.fromkeys(("CharField", "TextField", "SlugField"), "__text__"),
 }
 _PARTS: Final = re.compile(
-    r"""(?sx) '[^']*' | "[^"]*" | --[^\n]* | (?P<body>(?P<tag>\$\w*\$).*?(?P=tag))
+    r"""(?sx) '[^']*' | "[^"]*" | --[^\n]* | /\*.*?\*/ | (?P<body>(?P<tag>\$\w*\$).*?(?P=tag))
     | (?P<percent>%%) | (?P<parameter>%(?:\(\w+\))?s) | (?P<hole>\{\w*\})"""
 )
 _BEFORE_CALL: Final = re.compile(
@@ -195,7 +202,7 @@ class Dialect:
         """Yield a verdict for each statement that is not fine. ``is_old`` SQL may be for the tables of the past."""
         text = _PARTS.sub(_as_sqlite_takes_it, sql.text).replace("\0", " ").encode(errors="replace").decode()
         position = 0
-        for statement in sql_text.statements(text) if sql.shape in {Shape.STATEMENTS, Shape.BEGINNING} else [text]:
+        for statement in _statements(text) if sql.shape in {Shape.STATEMENTS, Shape.BEGINNING} else [text]:
             position = text.index(statement, position)
             lines = text.count("\n", 0, position + next(sql_text.located_tokens(statement), (0,))[0])
             position += len(statement)
@@ -203,7 +210,12 @@ class Dialect:
                 yield Verdict(statement, lines, *verdict)
 
     def _judge(self, sql: str, shape: Shape, *, is_old: bool) -> tuple[str, list[str], bool] | None:
-        outline = " " * (shape in {Shape.EXPRESSION, Shape.FRAGMENT}) + self._outline(sql)  # a part has no verb
+        outline = self._outline(sql)
+        if shape is Shape.TEMPLATE:
+            shape = Shape.EXPRESSION
+            if [token.text.lower() for _, token in sql_text.outer_tokens(sql)] == ["date_trunc", "(", ")"]:
+                outline = outline[len("date_trunc") :]
+        outline = " " * (shape in {Shape.EXPRESSION, Shape.FRAGMENT}) + outline  # a part has no verb
         found = {rule: match[0].lower() for pattern, rule in self._rules if (match := pattern.search(outline))}
         if "sqlite_" in sql:  # it was written for SQLite
             found = {}
@@ -286,6 +298,13 @@ class Dialect:
             parts.append(" " * (start > end) + part)
             end = start + len(token.text)
         return "".join(parts)
+
+
+def _statements(script: str) -> Iterator[str]:
+    """Yield the statements. SQLite would not see the end of PostgreSQL's trigger, or of a command of psql."""
+    ends = re.finditer(r"(?im)\bEXECUTE\s+(?:FUNCTION|PROCEDURE)\b[^;]*;|^\\.*", sql_text.masked(script))
+    for start, end in pairwise([0, *(each.end() for each in ends), len(script)]):
+        yield from sql_text.statements(script[start:end])
 
 
 def _as_sqlite_takes_it(found: re.Match[str]) -> str:

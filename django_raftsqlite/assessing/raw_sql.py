@@ -36,6 +36,7 @@ class Shape(Enum):
     STATEMENTS = auto()
     BEGINNING = auto()  # of a statement, or all of it
     EXPRESSION = auto()
+    TEMPLATE = auto()  # an expression that the compiler sees, and gives a type
     FRAGMENT = auto()
 
 
@@ -177,6 +178,23 @@ def only_for_postgresql(source: Source) -> Iterator[ast.ClassDef]:
             yield node
 
 
+def fallbacks(source: Source) -> Iterator[tuple[int, str]]:
+    """Yield the line and the class of each ``as_sqlite``, unless its line names this backend."""
+    for node in source.nodes if b"as_sqlite" in source.content else ():
+        match node:
+            case ast.FunctionDef("as_sqlite") | ast.Name("as_sqlite", ast.Store()):
+                classes = (each.name for _, each in source.outwards(node) if isinstance(each, ast.ClassDef))
+                name = next(classes, "")
+            case ast.Attribute(owner, "as_sqlite", ast.Store()) | ast.Call(
+                ast.Name("setattr"), [owner, ast.Constant("as_sqlite"), _]
+            ):
+                name = ast.unparse(owner)
+            case _:
+                continue
+        if name and b"raftsqlite" not in source.content.splitlines()[node.lineno - 1]:
+            yield node.lineno, name
+
+
 def _of_expressions(source: Source, seen: set[ast.AST]) -> Iterator[RawSql]:
     """Yield the functions and templates of expressions, and the strings in their methods that write SQL."""
     names, classes = _own_expressions(source)
@@ -213,4 +231,4 @@ def _template(given: dict[str, ast.expr], count: int | None, source: Source, see
         texts["expressions"] = texts.get("arg_joiner", ", ").join(arguments)
         template = texts.get("template", "%(function)s(%(expressions)s)")
         text = re.sub(r"%%|%\((\w+)\)s", lambda found: texts.get(found[1], HOLE) if found[1] else "%", template)
-        yield RawSql(given[next(iter(parts))], text, Shape.EXPRESSION)
+        yield RawSql(given[next(iter(parts))], text, Shape.TEMPLATE)

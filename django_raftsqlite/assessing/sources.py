@@ -1,8 +1,9 @@
-"""The Python files of a project, as syntax trees in which names can be looked up."""
+"""The files of a project. Those of Python are syntax trees in which names can be looked up."""
 
 from __future__ import annotations
 
 import ast
+import json
 import os
 import sys
 import warnings
@@ -10,6 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +20,8 @@ from django.conf import settings
 
 UNREADABLE: Final = (OSError, SyntaxError, ValueError, RecursionError, MemoryError)
 """The errors of reading, parsing or walking a file. Python's parser reports deep nesting by the last two."""
+
+MAX_SQL_BYTES: Final = 1_000_000
 
 _FRAMEWORKS: Final = frozenset({"django", "django_raftsqlite"})
 _INSTALLED: Final = frozenset({"site-packages", "dist-packages", "node_modules"})
@@ -42,38 +46,67 @@ def project_folders() -> list[Path]:
 
 
 def python_files(places: Iterable[Path]) -> list[str]:
-    """Return the Python files among these files and folders, without environments and uploads.
+    """Return the Python files among these files and folders, quickly, since every management command waits for this.
 
-    The paths are strings, since every management command waits for this, and pathlib would triple the time.
+    The search ends at the second level without code, since a folder of data may have millions of files.
     """
-    own = Path(__file__).parents[1]
-    skipped = {os.path.realpath(each) for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT, own) if each}
+    return find_files(places, (".py",), max_distance=2)[0]
+
+
+def find_files(
+    places: Iterable[Path], suffixes: tuple[str, ...], max_distance: float = inf
+) -> tuple[list[str], dict[str, str]]:
+    """Return the files with these suffixes, and what was left out, each with the reason.
+
+    The paths are strings, since pathlib would triple the time.
+    """
+    data = {os.path.realpath(each) for each in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if each}
     roots = {place.resolve() for place in places}
     found = {str(root) for root in roots if root.is_file()}
+    seen, left_out = {os.path.realpath(Path(__file__).parents[1]), *map(str, roots)}, {}
     # Each folder comes with its distance from a folder with code, which is 0 for a root.
-    pending = deque((str(root), 0) for root in roots)
+    pending = deque((str(root), 0) for root in roots if not root.is_file())
     while pending:
         folder, distance = pending.popleft()
-        if distance == 0 or folder not in skipped:
-            skipped.add(folder)
-            files, folders = _content(folder, is_root=distance == 0)
-            found.update(files)
-            # The search ends at the second level without code, since a folder of data may have millions of files.
-            if files or distance < 2:
-                pending += ((each, 1 if files else 2) for each in folders)
-    return sorted(found)
+        try:
+            with os.scandir(folder) as listing:
+                entries = list(listing)
+        except OSError as error:
+            left_out[folder] = str(error.strerror).lower()
+            continue
+        if distance and any(each.name in _ENVIRONMENT for each in entries):
+            left_out[folder] = "installed packages"
+            continue
+        files = [each.path for each in entries if each.name.lower().endswith(suffixes) and _passes(each.is_file)]
+        found.update(files)
+        for each in (each for each in entries if _passes(each.is_dir) and each.path not in seen):
+            if reason := "uploads or static files" if each.path in data else _reason_to_leave_out(each):
+                left_out[each.path] = reason
+            elif files or distance < max_distance:
+                pending.append((each.path, 1 if files else max(distance, 1) + 1))
+    return sorted(found), {path: why for path, why in left_out.items() if os.path.realpath(path) not in seen}
 
 
-def _content(folder: str, *, is_root: bool) -> tuple[list[str], list[str]]:
-    """Return a folder's Python files and its subfolders, or nothing if it is an environment or cannot be listed."""
-    with suppress(OSError), os.scandir(folder) as listing:
-        entries = {
-            each.name: each for each in listing if not each.name.startswith(".") and each.name not in _INSTALLED
-        }
-        if is_root or _ENVIRONMENT.isdisjoint(entries):
-            files = [each.path for name, each in entries.items() if name.endswith(".py") and each.is_file()]
-            return files, [each.path for each in entries.values() if each.is_dir(follow_symlinks=False)]
-    return [], []
+def _passes(test: Callable[[], bool]) -> bool:
+    try:
+        return test()
+    except OSError:  # a link that leads in a circle
+        return False
+
+
+def _reason_to_leave_out(folder: os.DirEntry[str]) -> str | None:
+    if folder.name in _INSTALLED:
+        return "installed packages"
+    return "hidden" if folder.name.startswith(".") else "a link" if folder.is_symlink() else None
+
+
+def read_sql(path: Path) -> str:
+    """Return the text of a file of SQL. Raises one of :data:`UNREADABLE`."""
+    if path.stat().st_size > MAX_SQL_BYTES:
+        raise ValueError(f"it is taken for a dump, since it has more than {MAX_SQL_BYTES:,} bytes")
+    content = path.read_bytes()
+    # This tells the forms of Unicode apart. In other encodings, only letters within names and texts are replaced.
+    return content.decode(json.detect_encoding(content), "replace").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def mentioning(paths: Iterable[str | Path], is_wanted: Callable[[bytes], object]) -> Iterator[Source]:

@@ -64,6 +64,13 @@ REFUSED = [
     ("(SELECT 1) UNION (SELECT 2)", "SQLite's syntax", "SELECT 1 UNION SELECT 2 ORDER BY 1"),
 ]
 MISREAD = [
+    (
+        "SELECT count(*) FROM sale WHERE DATE_TRUNC ('month', day) = '2020-01-01'",
+        "equals no date",
+        "SELECT count(*) FROM sale WHERE date(date_trunc('month', day)) = '2020-01-01'",
+    ),
+    ("SELECT count(*) FROM sale WHERE day >= date_trunc('day', day)", "equals no date", None),
+    ("SELECT date(date_trunc('month', day)) FROM sale", "gives text", None),
     ("SELECT id FROM sale WHERE paid = 'true'", "without quotes", "SELECT id FROM sale WHERE paid = TRUE"),
     ("SELECT id FROM sale AS s WHERE s.paid='t'", "without quotes", None),
     ("SELECT id FROM sale WHERE name LIKE 'z%'", "ignores case", None),

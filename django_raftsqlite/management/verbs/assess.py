@@ -13,6 +13,7 @@ from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from ...assessing.sources import shown
 from ...configuration.setups import POSTGRESQL_OPTIONS, postgresql_setup, sqlite_setup
 from ...status import aliases
 from ..arguments import Verbs, add_settings
@@ -77,7 +78,8 @@ def run(context: Context) -> None:
     # After the setup, which would replace the option that the trial prints.
     _write(context, "The trial of the migrations", trial.lines() if trial else ())
     count = sum(map(len, sections.values())) + (trial is not None and not trial.passed)
-    summary = f"{count} finding{'s' * (count != 1)} in {len(found.files):,} Python files."
+    scripts = f" and {len(found.sql_files):,} of SQL" * bool(found.sql_files)
+    summary = f"{count} finding{'s' * (count != 1)} in {len(found.files):,} Python files{scripts}."
     if count:
         raise CommandError(summary)
     context.write(summary)
@@ -103,9 +105,12 @@ def _places(findings: Iterable[Finding]) -> Iterator[str]:
 
 def _unseen(found: Assessment) -> Iterator[str]:
     yield from map(str, sorted(set(found.unseen)))
+    for reason in sorted(set(found.left_out.values())):
+        folders = sorted(shown(Path(path)) for path, why in found.left_out.items() if why == reason)
+        yield f"These folders ({reason}), unless you pass them as arguments: {', '.join(folders)}"
     if names := found.unread_packages():
         yield f"The source of installed packages. To read those of the apps: manage.py raft assess {' '.join(names)}"
-    yield "SQL in other files than Python's, and the values and parts of SQL that are filled in at run time."
+    yield "SQL in other files than *.py and *.sql, and the values and parts of SQL that are filled in at run time."
     yield "Your rows, and the triggers and constraints in your database. raft copy names those that do not fit."
     yield "What the site's queries answer, and how fast. Run your tests on the new backend."
     if not found.postgresql:

@@ -13,7 +13,7 @@ import pytest
 
 from django_raftsqlite.assessing.comparisons import Guards, Unused, changed_comparisons
 from django_raftsqlite.assessing.dialect import Dialect
-from django_raftsqlite.assessing.raw_sql import raw_sql
+from django_raftsqlite.assessing.raw_sql import fallbacks, raw_sql
 from django_raftsqlite.assessing.sources import Source
 from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
 from django_raftsqlite.configuration.sql import register_django_functions
@@ -111,6 +111,33 @@ def test_other_text_and_sql_that_works_are_no_findings(parse, dialect, code):
 )
 def test_sql_that_is_put_together_at_run_time_is_named_as_unseen(parse, dialect, code):
     assert [each.advice for _, each in verdicts(parse(code), dialect)] == [[]]
+
+
+@pytest.mark.parametrize(
+    ("code", "count"),
+    [
+        ("RawSQL('date_trunc(%s, at)', [unit])", 1),
+        ("items.extra(where=['day > date_trunc(%s, at)'])", 1),
+        ("""Func('at', template="date_trunc('day', %(expressions)s) = day")""", 1),
+        ("""Func('at', template="date_trunc('day', %(expressions)s)")""", 0),
+        ("Func(unit, 'at', function='DATE_TRUNC')", 0),
+    ],
+)
+def test_date_trunc_is_named_unless_the_compiler_gives_it_a_type(parse, dialect, code, count):
+    assert [each.refused for _, each in verdicts(parse(code), dialect)] == [False] * count
+
+
+@pytest.mark.parametrize(
+    ("code", "found"),
+    [
+        ("class Mixin:\n def as_sqlite(self): pass", [(2, "Mixin")]),
+        ("class A(Func):\n as_mysql = as_sqlite = rough", [(2, "A")]),
+        ("def as_sqlite(self): pass\nA.as_sqlite = as_sqlite\nsetattr(B, 'as_sqlite', f)", [(2, "A"), (3, "B")]),
+        ("class A(Func):\n def as_sqlite(self):  # raftsqlite\n  return super().as_sqlite()", []),
+    ],
+)
+def test_each_fallback_for_sqlite_is_named_until_it_is_marked(parse, code, found):
+    assert list(fallbacks(parse(code))) == found
 
 
 def test_no_statement_is_run(parse, dialect, tmp_path):
@@ -307,3 +334,31 @@ def test_with_the_printed_lines_the_site_migrates_and_nothing_is_left_to_find(tm
     assert manage(tmp_path, "migrate")[0] == 0
     status, said = manage(tmp_path, "raft", "assess")
     assert (status, said.splitlines()[-1]) == (0, "0 findings in 6 Python files."), said
+
+
+SCRIPT = """/* Zoë's report */
+\\timing
+CREATE TRIGGER t AFTER UPDATE ON shop_item EXECUTE FUNCTION f();
+SELECT name FROM shop_item WHERE id = %(id)s AND name <> '';
+TRUNCATE shop_item;
+"""
+
+
+@pytest.mark.slow
+def test_deep_folders_and_files_of_sql_are_read_and_what_is_left_out_is_named(tmp_path):
+    refused, encodings = "cursor.execute('TRUNCATE t')", ("utf-8-sig", "utf-16", "cp1252")
+    add(tmp_path, SITE | dict.fromkeys(("a/b/c/d/e.py", ".ops/a.py", ".named/a.py", "env/a.py"), refused))
+    add(tmp_path, {"env/pyvenv.cfg": "", "dump.sql": "SELECT 1;" * 200_000, "shop/old.sql": "TRUNCATE t"})
+    add(tmp_path, {"shop/migrations/0001_initial.py": "FILE = 'shop/old.sql'"})
+    add(tmp_path, {"shop/models.py": "class Median(models.Avg):\n    def as_sqlite(self): pass"})
+    (tmp_path / "linked").symlink_to(".ops")
+    (tmp_path / "circle.py").symlink_to("circle.py")
+    for encoding in encodings:
+        (tmp_path / f"a/{encoding}.SQL").write_text(SCRIPT, encoding, newline="\r\n")
+    _, said = manage(tmp_path, "raft", "assess", ".named")
+    code, migrations = said.split("Raw SQL in migrations")
+    scripts = {f"a/{encoding}.SQL:{line}" for encoding in encodings for line in (2, 3, 5)}
+    assert set(re.findall(r"(\S+): SQLite refuses", code)) == {"a/b/c/d/e.py:1", ".named/a.py:1", *scripts}
+    assert "shop/models.py:7: Median.as_sqlite()" in code and "shop/old.sql:1" in migrations
+    assert re.findall(r"as arguments: (.*)", said) == ["linked", ".ops", "env"]
+    assert "dump.sql:1: the file cannot be read: it is taken for a dump" in said
