@@ -18,19 +18,21 @@ from typing import Any
 
 from django_raftsqlite.configuration.following import shifted
 from tests.process.cluster import ROOT, wait_until
+from tests.support import setups
 from tests.support.ports import free_range
 
-from . import dqlite, visitors
+from . import dqlite, real, visitors
 from .contenders import processor_seconds
 from .network import ENDS_WITH_PARENT, Network
 from .postgresql import PostgresqlGroup
 
 POSTGRESQL = "PostgreSQL"
 DQLITE = "dqlite"
+POSTGRESQL_SETUP, SQLITE_SETUP = "postgresql-setup", "sqlite-setup"
 OPTIONS: dict[str, dict[str, str]] = {
-    "postgresql-like": {"compatibility": "postgresql"},
-    "local": {},
-    "current": {"reads": "current"},
+    POSTGRESQL_SETUP: setups.POSTGRESQL,
+    SQLITE_SETUP: setups.SQLITE,
+    "local": setups.BARE,
     "request": {"reads": "request"},
     "leader": {"reads": "leader"},
     "immediate": {"transaction_mode": "IMMEDIATE"},
@@ -45,6 +47,7 @@ RELEASED = ", released"
 """A name with this ending imports the backend from the folder ``released``, beside the deployments' folders."""
 GUNICORN = ("gunicorn", "django.core.wsgi:get_wsgi_application()", "--workers=2", "--threads=8")
 HOSTS = range(3)
+FILL_REAL = "from benchmarks.real.rows import fill; fill()"
 
 Databases = Mapping[str, Mapping[str, Any]]
 
@@ -55,6 +58,7 @@ class Round:
 
     ``times`` are the seconds of each successful request, by view. ``processor`` is the processor time of all hosts.
     ``lease`` is the mean time for which a transaction of the leader's host held the write lease.
+    ``entries`` is the number of new log entries.
     """
 
     seconds: float
@@ -62,6 +66,7 @@ class Round:
     failures: Counter[str]
     processor: float
     lease: float | None
+    entries: float = 0
 
     @property
     def requests(self) -> int:
@@ -72,7 +77,8 @@ class Round:
 class Deployment:
     """The processes of one contender. Whoever makes one calls :meth:`close`, also when :meth:`start` has failed."""
 
-    def __init__(self, name: str, parent: Path, network: Network) -> None:
+    def __init__(self, name: str, parent: Path, network: Network, *, is_real: bool = False) -> None:
+        self._is_real = is_real
         self.name = name
         self._network = network
         self._options = OPTIONS.get(name.removesuffix(LARGE).removesuffix(RELEASED))
@@ -85,8 +91,8 @@ class Deployment:
         self._peers = [f"{host}:{port}" for host in network.hosts]
         self._environment = {
             **os.environ,
-            "PYTHONPATH": f"{parent}/released:{ROOT}" if name.endswith(RELEASED) else str(ROOT),
-            "DJANGO_SETTINGS_MODULE": "benchmarks.shop.settings",
+            "PYTHONPATH": python_path(name, parent),
+            "DJANGO_SETTINGS_MODULE": "benchmarks.real.settings" if is_real else "benchmarks.shop.settings",
             "SHOP_SCALE": "10" if name.endswith(LARGE) else "1",
         }
         self._cookies: list[str] = []
@@ -106,13 +112,18 @@ class Deployment:
         for offset, alias in enumerate(() if self._options is None else databases[0]):
             self._run(databases[0], "raft", "transfer", shifted(self._peers[0], offset), "--database", alias)
 
+    def warm_up(self, seconds: float) -> None:
+        """Let the workers open their connections and fill their caches."""
+        mix = [dict.fromkeys(real.VIEWS, 1)] * 12 if self._is_real else visitors.MIXES["shop"]
+        visitors.visit(self._servers, mix, self._cookies, seconds * (3 if self._is_real else 1))
+
     def measure(self, mix: str, seconds: float) -> Round:
         """Let the visitors of a mix ask for ``seconds``."""
-        lease, used, began = self._lease(), sum(self.used()), time.monotonic()
-        times, failures = visitors.visit(self._servers, mix, self._cookies, seconds)
+        totals, used, began = self._totals(), sum(self.used()), time.monotonic()
+        times, failures = visitors.visit(self._servers, visitors.MIXES[mix], self._cookies, seconds)
         took, used = time.monotonic() - began, sum(self.used()) - used
-        held, turns = (now - then for now, then in zip(self._lease(), lease, strict=True))
-        return Round(took, times, failures, used, held / turns if turns else None)
+        held, turns, entries = (now - then for now, then in zip(self._totals(), totals, strict=True))
+        return Round(took, times, failures, used, held / turns if turns else None, entries)
 
     def used(self) -> list[float]:
         """Return the processor seconds so far of each host's database, and then of each host's web server."""
@@ -124,7 +135,8 @@ class Deployment:
 
     def _fill(self, databases: Databases) -> None:
         orders = 1_000_000 if self.name.endswith(LARGE) else 0
-        self._run(databases, "shell", "-c", f"from benchmarks.shop.models import fill; fill({orders})")
+        code = FILL_REAL if self._is_real else f"from benchmarks.shop.models import fill; fill({orders})"
+        self._run(databases, "shell", "-c", code)
 
     def _start_dqlite(self) -> list[Databases]:
         """Start three voters, of which the first leads, and load a SQLite file that was filled for them."""
@@ -188,7 +200,7 @@ class Deployment:
         command = [*self._network.on(host), *ENDS_WITH_PARENT, *words]
         environment = {**self._environment, "SHOP_DATABASES": json.dumps(databases)}
         process = subprocess.Popen(command, env=environment, cwd=self.folder, stdout=self._log, stderr=self._log)
-        self._stack.callback(_end, process)
+        self._stack.callback(end, process)
         return process
 
     def _answers(self) -> bool:
@@ -196,14 +208,21 @@ class Deployment:
             return all(visitors.get(server, "enter/u0") for server in self._servers)
         return False
 
-    def _lease(self) -> list[float]:
+    def _totals(self) -> list[float]:
         if self._options is None:
-            return [0, 0]
-        held: list[float] = json.loads(visitors.get(self._servers[0], "lease").partition(b"\r\n\r\n")[2])
-        return held
+            return [0, 0, 0]
+        totals: list[float] = json.loads(visitors.get(self._servers[0], "totals").partition(b"\r\n\r\n")[2])
+        return totals
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def python_path(name: str, parent: Path) -> str:
+    """Return a contender's ``PYTHONPATH``."""
+    released = f"{parent}/released" if name.endswith(RELEASED) else None
+    return os.pathsep.join(filter(None, (released, str(ROOT), os.environ.get("PYTHONPATH"))))
+
+
+def end(process: subprocess.Popen[Any]) -> None:
+    """End a process, and wait for it."""
     process.terminate()
     try:
         process.wait(40)

@@ -15,6 +15,7 @@ from decimal import Decimal as D
 from typing import Any
 
 from tests.queries.databases import as_default, running_databases
+from tests.support import setups
 
 # isort: split
 from django.contrib.postgres.aggregates import ArrayAgg
@@ -132,7 +133,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--only", default="", help="only the queries whose name contains this text")
     options = parser.parse_args()
-    with running_databases() as databases:
+    with running_databases(setups.POSTGRESQL["collation"]) as databases:
         model = _model()
         for connection in databases:
             with as_default(connection):

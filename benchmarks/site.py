@@ -2,6 +2,7 @@
 
 ``python -m benchmarks.site [--rounds 5] [--seconds 3] [--round-trips 0.5,2] [--mixes rush,...] [CONTENDER ...]``
 
+With --real, the site is that of :mod:`benchmarks.real`.
 The hosts are network namespaces, so this needs root, iproute2 and a C compiler.
 The contenders take turns within each round, so that the machine's noise hits all alike. Everything shares this
 machine, the visitors too. The exit status is 1 with --strict if a target was missed.
@@ -26,26 +27,29 @@ from django_raftsqlite.node.host import SETTLE_SECONDS
 from tests.process.cluster import ROOT
 from tests.process.namespaces import NotAllowed
 
-from . import dqlite, site_results
+from . import dqlite, real, site_results
 from .chart import draw
-from .deployments import DQLITE, LARGE, OPTIONS, POSTGRESQL, RELEASED, Deployment
+from .deployments import DQLITE, LARGE, OPTIONS, POSTGRESQL, POSTGRESQL_SETUP, RELEASED, SQLITE_SETUP, Deployment
 from .machine import describe
 from .network import Network
 from .results import Verdict
 from .site_results import Case, Results
-from .visitors import MIXES
+from .visitors import MIXES, REAL_MIXES
 
 CONTENDERS = (POSTGRESQL, DQLITE, *OPTIONS)
+MAIN = (POSTGRESQL, POSTGRESQL_SETUP, SQLITE_SETUP)
 RACES = {
-    ("browse", "shop", "rush", "alone"): (POSTGRESQL, "postgresql-like", "current", "local", "request", "leader"),
-    ("waiting", "locked"): (POSTGRESQL, "postgresql-like", "local", "concurrent", "read-committed"),
+    ("browse", "shop", "rush", "alone"): (*MAIN, "local", "request", "leader"),
+    ("waiting", "locked"): (POSTGRESQL, POSTGRESQL_SETUP, "local", "concurrent", "read-committed"),
+    tuple(REAL_MIXES): MAIN,
 }
 """The contenders in each group of mixes, unless the command line names others."""
 IDLE_LIMIT = 2.0
 LEGEND = """\
 "ratio" is the rate relative to PostgreSQL's in the same round. Times are in milliseconds. "processor" is the time of
 all hosts for one request. A transaction on the leader's host holds the write lease for "lease" ms, so a cluster
-takes at most 1000 / lease of them a second, however many processors it has."""
+takes at most 1000 / lease of them a second, however many processors it has. "entries" are those that one request
+adds to the log."""
 
 
 def main() -> int:
@@ -90,7 +94,8 @@ def arguments() -> argparse.Namespace:
     """Read the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.site", description=__doc__.partition("\n")[0])
     parser.add_argument("contenders", nargs="*", metavar="CONTENDER", help=f"of: {'; '.join(CONTENDERS)}")
-    parser.add_argument("--mixes", default=",".join(MIXES), help="what the visitors do (%(default)s)")
+    parser.add_argument("--mixes", help=f"what the visitors do, of: {','.join(MIXES)}")
+    parser.add_argument("--real", action="store_true", help="the mixes of Oscar, Wagtail and the admin")
     parser.add_argument("--round-trips", type=numbers, default="0.5,2", help="between hosts, in ms (%(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="of each mix (5)")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each contender in each round (3)")
@@ -102,12 +107,18 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--strict", action="store_true", help="exit with 1 if a target was missed")
     parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
     options = parser.parse_args()
-    options.mixes = options.mixes.split(",")
+    usual = [mix for mix in MIXES if (mix in REAL_MIXES) == options.real]
+    options.mixes = options.mixes.split(",") if options.mixes else usual
     for given, known in ((options.contenders, CONTENDERS), (options.mixes, MIXES)):
         for name in set(given).difference(known):
             parser.error(f"{name!r} is not one of: {', '.join(known)}")
     if (options.dqlite or DQLITE in options.contenders) and (advice := dqlite.missing()):
         parser.error(advice)
+    if REAL_MIXES.keys() & options.mixes:
+        if options.large or DQLITE in options.contenders:
+            parser.error("--large and dqlite are only for the mixes of the small shop")
+        if advice := real.missing():
+            parser.error(advice)
     options.dir = options.dir.resolve()
     options.dir.mkdir(parents=True, exist_ok=True)
     return options
@@ -135,9 +146,10 @@ def race(
         deployments = []
         for name in names if cases else ():
             with console.status(f"starting {name}"):
-                deployments.append(stack.enter_context(closing(Deployment(name, folder, network))))
-                deployments[-1].start()
-                deployments[-1].measure("shop", options.seconds)  # connections and caches
+                deployment = Deployment(name, folder, network, is_real=cases[0].mix in REAL_MIXES)
+                deployments.append(stack.enter_context(closing(deployment)))
+                deployment.start()
+                deployment.warm_up(options.seconds)
         for number in range(options.rounds):
             for case in cases:
                 network.set_round_trip(case.round_trip)
@@ -150,7 +162,7 @@ def race(
 
 def idle(folder: Path, network: Network, seconds: float) -> Verdict:
     """Measure the process that hosts the leading nodes of the site, the cache and the files, without visitors."""
-    with closing(Deployment("local", folder, network)) as deployment:
+    with closing(Deployment(POSTGRESQL_SETUP, folder, network)) as deployment:
         deployment.start(followers=("cache", "files"))
         time.sleep(SETTLE_SECONDS)
         before = deployment.used()[0]

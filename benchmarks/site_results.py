@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rich.table import Table
 
-from .deployments import LARGE, OPTIONS, POSTGRESQL, RELEASED, Round
+from .deployments import LARGE, OPTIONS, POSTGRESQL, POSTGRESQL_SETUP, RELEASED, Round
 from .results import Verdict
 from .visitors import MIXES
 
@@ -20,6 +20,10 @@ TITLES = {
     "alone": "writes, 1 visitor",
     "waiting": "8 transactions that wait after a write",
     "locked": "8 transactions that wait with a locked row",
+    "order-1": "Oscar's orders, 1 visitor",
+    "order-12": "Oscar's orders, 12 visitors",
+    "seen-12": "Oscar's pages after a write, 12 visitors",
+    "mixed-12": "Oscar, Wagtail and the admin, 30 % writes, 12 visitors",
 }
 
 
@@ -76,11 +80,11 @@ class Target(NamedTuple):
 
 
 TARGETS = (
-    Target(Case("browse", 0.5), "postgresql-like", 1.5),
-    Target(Case("browse", 2), "postgresql-like", 2.0),
-    Target(Case("shop", 0.5), "postgresql-like", 1.0),
-    Target(Case("shop", 2), "postgresql-like", 0.9),
-    *(Target(Case("rush", trip), "postgresql-like", 0.55) for trip in (0.5, 2)),
+    Target(Case("browse", 0.5), POSTGRESQL_SETUP, 1.5),
+    Target(Case("browse", 2), POSTGRESQL_SETUP, 2.0),
+    Target(Case("shop", 0.5), POSTGRESQL_SETUP, 1.0),
+    Target(Case("shop", 2), POSTGRESQL_SETUP, 0.9),
+    *(Target(Case("rush", trip), POSTGRESQL_SETUP, 0.55) for trip in (0.5, 2)),
     *(Target(Case(mix, trip), "leader", 0.7) for mix in ("browse", "shop") for trip in (0.5, 2)),
     Target(Case("browse", 0.5), "request", 1.05),
     Target(Case("browse", 2), "request", 1.35),
@@ -93,6 +97,9 @@ TARGETS = (
     Target(Case("waiting", 0.5), "concurrent", 5, "count"),
     Target(Case("waiting", 0.5), "read-committed", 1.35, "checkout"),
     Target(Case("locked", 0.5), "read-committed", 1.35, "locked"),
+    Target(Case("order-12", 0.5), POSTGRESQL_SETUP, 0.65),
+    Target(Case("seen-12", 0.5), POSTGRESQL_SETUP, 0.65),
+    Target(Case("mixed-12", 0.5), POSTGRESQL_SETUP, 1.05),
 )
 WHEN_LARGE = 0.9
 OF_RELEASE = 0.95
@@ -113,18 +120,20 @@ def table(results: Results, case: Case) -> Table:
     """Return one line for each contender."""
     found = Table("", title=str(case), title_justify="left")
     views, rival = sorted(set().union(*MIXES[case.mix])), results[case].get(POSTGRESQL)
-    for header in ("per second", "ratio", *(f"{view} p50, p99" for view in views), "processor", "lease", "failed"):
+    latencies = (f"{view} p50, p99" for view in views)
+    for header in ("per second", "ratio", *latencies, "processor", "lease", "entries", "failed"):
         found.add_column(header, justify="right")
     for name, rounds in results[case].items():
         leases = [each.lease * 1000 for each in rounds if each.lease is not None]
         failures = sum((each.failures for each in rounds), Counter[str]())
         found.add_row(
             name,
-            f"{rate(rounds):,.0f}",
+            f"{rate(rounds):,.1f}",
             f"{rate_ratio(rounds, rival):.2f}" if rival else "",
             *(f"{latency(rounds, view, 0.5):.1f}, {latency(rounds, view, 0.99):.1f}" for view in views),
             f"{statistics.median(each.processor / max(each.requests, 1) * 1000 for each in rounds):.1f}",
             f"{statistics.median(leases):.1f}" if leases else "",
+            f"{statistics.median(each.entries / max(each.requests, 1) for each in rounds):.1f}" if leases else "",
             "\n".join(f"{count} {failure}" for failure, count in failures.items()) or "none",
         )
     return found

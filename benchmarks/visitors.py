@@ -13,6 +13,13 @@ from collections.abc import Mapping, Sequence
 Weights = Mapping[str, int]
 """How often a visitor asks for each view."""
 
+REAL_MIXES: dict[str, Sequence[Weights]] = {
+    "order-1": [{"order": 1}],
+    "order-12": [{"order": 1}] * 12,
+    "seen-12": [{"seen": 1}] * 12,
+    "mixed-12": [{"page": 70, "count": 10, "basket": 8, "seen": 5, "order": 3, "edit": 2, "publish": 2}] * 12,
+}
+"""The mixes that visit :mod:`benchmarks.real`. All others visit the small shop."""
 MIXES: dict[str, Sequence[Weights]] = {
     "browse": [{"page": 1}],
     "shop": [{"page": 85, "order": 10, "count": 5}] * 6,
@@ -20,6 +27,7 @@ MIXES: dict[str, Sequence[Weights]] = {
     "alone": [{"order": 1, "count": 1}],
     "waiting": [{"checkout": 1}] * 8 + [{"count": 1}],
     "locked": [{"locked": 1}] * 8 + [{"count": 1}],
+    **REAL_MIXES,
 }
 TIMEOUT_SECONDS = 60.0
 
@@ -40,7 +48,7 @@ def log_in(server: str) -> list[str]:
 
 
 def visit(
-    servers: Sequence[str], mix: str, cookies: Sequence[str], seconds: float
+    servers: Sequence[str], mix: Sequence[Weights], cookies: Sequence[str], seconds: float
 ) -> tuple[dict[str, list[float]], Counter[str]]:
     """Run a mix against the servers' sockets. Return each successful request's seconds by view, and the failures."""
     times: dict[str, list[float]] = defaultdict(list)
@@ -58,7 +66,7 @@ def visit(
                 failures[str(error)] += 1
 
     async def everybody() -> None:
-        await asyncio.wait_for(asyncio.gather(*map(visitor, MIXES[mix], cookies)), seconds + TIMEOUT_SECONDS)
+        await asyncio.wait_for(asyncio.gather(*map(visitor, mix, cookies)), seconds + TIMEOUT_SECONDS)
 
     asyncio.run(everybody())
     return times, failures

@@ -11,16 +11,18 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = json.loads(os.environ["SHOP_DATABASES"])
 DATABASES["default"]["CONN_MAX_AGE"] = 600
 INSTALLED_APPS = [
+    "django_raftsqlite",
     "django.contrib.auth",
     "django.contrib.contenttypes",
     "django.contrib.sessions",
-    "django_raftsqlite",
     "benchmarks.shop",
 ]
 MIDDLEWARE = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
 ]
+if DATABASES["default"]["ENGINE"] == "django_raftsqlite":
+    MIDDLEWARE = ["django_raftsqlite.middleware.SessionConsistencyMiddleware", *MIDDLEWARE]
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates"}]
 LOGGING = {
     "version": 1,

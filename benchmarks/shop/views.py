@@ -1,18 +1,16 @@
 """What the visitors ask for."""
 
 import random
-import sys
 import time
 
 from django.conf import settings
-from django.contrib.auth import login
-from django.contrib.auth.models import User
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import F
-from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.http import HttpRequest, HttpResponse
 from django.template import engines
 from django.urls import path
 
+from .. import site_views
 from .models import Line, Order, Product
 
 PAYMENT_SECONDS = 0.2
@@ -64,25 +62,8 @@ def count(_request: HttpRequest) -> HttpResponse:
     return HttpResponse("ok")
 
 
-def enter(request: HttpRequest, name: str) -> HttpResponse:
-    """Log a visitor in."""
-    login(request, User.objects.get(username=name))
-    return HttpResponse("ok")
-
-
-def lease(_request: HttpRequest) -> HttpResponse:
-    """Return for how many seconds this node's transactions have held the write lease, and their number."""
-    connection.ensure_connection()
-    held = connection.connection.node.figures()["histograms"]["lease_held"]
-    return JsonResponse([held["sum"], sum(held["counts"])], safe=False)
-
-
-def handler500(_request: HttpRequest) -> HttpResponse:
-    """Name the exception."""
-    return HttpResponse(type(sys.exception()).__name__, status=500)
-
-
+handler500 = site_views.handler500
 urlpatterns = [
-    *(path(view.__name__, view) for view in (page, order, checkout, locked, count, lease)),
-    path("enter/<name>", enter),
+    *(path(view.__name__, view) for view in (page, order, checkout, locked, count)),
+    *site_views.urlpatterns,
 ]

@@ -1,0 +1,31 @@
+"""The views that each measured site has for the benchmark itself."""
+
+import sys
+
+from django.contrib.auth import login
+from django.contrib.auth.models import User
+from django.db import connection
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.urls import path
+
+
+def enter(request: HttpRequest, name: str) -> HttpResponse:
+    """Log a visitor in."""
+    login(request, User.objects.get(username=name))
+    return HttpResponse("ok")
+
+
+def totals(_request: HttpRequest) -> HttpResponse:
+    """Return the seconds and the number of this node's turns with the write lease, and the length of its log."""
+    connection.ensure_connection()
+    node = connection.connection.node
+    held = node.figures()["histograms"]["lease_held"]
+    return JsonResponse([held["sum"], sum(held["counts"]), node.status()["applied_index"]], safe=False)
+
+
+def handler500(_request: HttpRequest) -> HttpResponse:
+    """Name the exception."""
+    return HttpResponse(type(sys.exception()).__name__, status=500)
+
+
+urlpatterns = [path("enter/<name>", enter), path("totals", totals)]
