@@ -6,45 +6,53 @@ import random
 import re
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from time import monotonic, sleep
 from typing import Any
 
+from asgiref.sync import async_to_sync
+from channels.layers import get_channel_layer
+from django.core.cache import cache
 from django.core.management import call_command
 from django.db import Error, connection
-from django.db.models import F, Sum
+from django.db.models import Sum
 from django.db.transaction import atomic
+from ledger.models import Account
 from shop.models import Order, OrderLine, Product
 
 from django_raftsqlite.locks import lock
 
-STOCK = 10**6
+from .crowd_scenes import BYSTANDER, HELD, OWN, SALE, SCENES, STOCK, Steps, sell
+
 PRODUCTS = 1000
-SALE, BYSTANDER, HELD, OWN = 1, 2, 3, 10
-"""The keys of products. Visitor n has the product ``OWN + n`` to itself."""
 
 Outcome = tuple[float, float, str]
 """When a request began and ended, and its error or an empty text."""
 
-_over = threading.Event()
+_started, _over = threading.Event(), threading.Event()
+_visits: list[Future[Outcome]] = []
 
 
 def fill() -> None:
     """Create the tables and the products."""
-    for app in ("shop", "django_tasks_database"):
+    for app in ("shop", "ledger", "django_tasks_database"):
         call_command("migrate", app, verbosity=0)
     Product.objects.bulk_create(Product(pk=n, sku=n, name=n, price=1, stock=STOCK) for n in range(1, PRODUCTS + 1))
+    Account.objects.create(pk=1)
+
+
+def reset() -> None:
+    """Remove what the last crowd has left."""
+    Product.objects.update(stock=STOCK)
+    cache.clear()
+    if layer := get_channel_layer():
+        async_to_sync(layer.flush)()
 
 
 def sold() -> int:
     """Return how many things have been sold."""
     return int(PRODUCTS * STOCK - Product.objects.aggregate(left=Sum("stock"))["left"])
-
-
-def sell(pk: int, count: int = 1) -> None:
-    """Take things from a product's stock, in one statement."""
-    Product.objects.filter(pk=pk).update(stock=F("stock") - count)
 
 
 def timed(request: Callable[[], object]) -> Outcome:
@@ -55,6 +63,31 @@ def timed(request: Callable[[], object]) -> Outcome:
     except Error as error:
         failure = f"{type(error).__name__}: " + re.sub(r"\w*\d[\w.:]*", "N", str(error))[:140]
     return began, monotonic(), failure
+
+
+# ---- crowds
+
+
+def prepare(scene: str, role: str, numbers: list[int]) -> None:
+    """Connect a thread for each number, and let it play a role of the scene up to its ``yield``."""
+
+    def play(steps: Steps) -> Outcome:
+        _started.wait()
+        return timed(lambda: next(steps, None))
+
+    for n in numbers:
+        thread, steps = ThreadPoolExecutor(1), getattr(SCENES[scene], role)(n)
+        thread.submit(BYSTANDERS["page"]).result()
+        thread.submit(next, steps).result()
+        _visits.append(thread.submit(play, steps))
+
+
+def start(seconds: float) -> list[Outcome]:
+    """Let all prepared threads go on, and wait for them for some seconds."""
+    began = monotonic()
+    _started.set()
+    wait(_visits, seconds)
+    return [each.result() if each.done() else (began, monotonic(), "still waiting") for each in _visits]
 
 
 # ---- overload
@@ -131,5 +164,6 @@ def stand_by(name: str) -> list[Outcome]:
 finish = _over.set
 VERBS: dict[str, Callable[..., Any]] = {
     "end": finish,
-    **{verb.__name__: verb for verb in (fill, sold, keep_ordering, offer, stand_by)},
+    "scenes": lambda: {name: scene.on_postgresql for name, scene in SCENES.items()},
+    **{verb.__name__: verb for verb in (fill, reset, sold, prepare, start, keep_ordering, offer, stand_by)},
 }

@@ -3,14 +3,16 @@
 import os
 
 from project.settings import *  # noqa: F403
-from project.settings import INSTALLED_APPS
+from project.settings import DATABASES, ENGINE, INSTALLED_APPS
 
 from tests.process.worker import main
 
 INSTALLED_APPS = [*INSTALLED_APPS, "django_tasks_db"]
-CACHES = {"default": {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "default"}}
-CHANNEL_LAYERS = {"default": {"BACKEND": "django_raftsqlite.channels.GroupLayer", "CONFIG": {"capacity": 1000}}}
 TASKS = {"default": {"BACKEND": "django_tasks_db.DatabaseBackend"}}
+if ENGINE != "postgresql":
+    DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}}
+    CACHES = {"default": {"BACKEND": "django_raftsqlite.cache.GroupCache"}}
+    CHANNEL_LAYERS = {"default": {"BACKEND": "django_raftsqlite.channels.GroupLayer"}}
 
 if __name__ == "__main__":
     os.environ["DJANGO_SETTINGS_MODULE"] = "benchmarks.crowd_worker"

@@ -1,8 +1,15 @@
 """Hundreds of visitors at once, on three nodes.
 
-``python -m benchmarks.crowds overload [--seconds 120] [--only "postgresql, hot"]``
+``python -m benchmarks.crowds [crowds | overload] [--only "one row|sqlite, hot"] [--sizes 30 120 360]``
 
-The overload finds the best rate of orders, and then offers twice as many. The exit status is 1 if a limit is missed.
+In a *crowd*, all visitors arrive together, and each sells one thing (``crowd_scenes.py``). A bystander keeps changing
+a row of its own. A crowd *stalls* if a visitor fails, if the total is wrong, or if it or the bystander takes too
+long. The nodes have the README's PostgreSQL setup, and stand beside one PostgreSQL server. That has advisory locks
+in place of our locks, and LISTEN in place of our listeners.
+
+An *overload* finds the best rate of orders, and then offers twice as many. It runs in both setups.
+
+The exit status is 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -16,19 +23,22 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 from tests.process.cluster import Cluster, Worker, node_environment, wait_until
 from tests.support import setups
 
 from .contenders import processor_seconds
 from .network import ENDS_WITH_PARENT
+from .postgresql import SETTINGS, PostgresqlGroup, PostgresqlMissing
 
 WORKER = "benchmarks.crowd_worker"
+VISITOR_SECONDS, BYSTANDER_SECONDS = 0.08, 0.03
+"""For each visitor, beyond one second: what a crowd may add to PostgreSQL's time, and what the bystander may wait."""
 IN_FLIGHT = 384
 """The requests that three machines admit with the settings that we ship."""
 RATE_KEPT, PAGE_SECONDS, RECOVERY_SECONDS = 2 / 3, 2.0, 10.0
@@ -78,6 +88,86 @@ def three_nodes(parent: Path, setup: str) -> Iterator[tuple[Site, Cluster]]:
             servers.append(host.pid)
         wait_until("all nodes run", lambda: all(node.status() for node in cluster) and cluster.agreed_leader())
         yield Site(cluster.folder, servers, [node.settings for node in cluster], {}), cluster
+
+
+@contextmanager
+def one_postgresql(folder: Path, connections: int) -> Iterator[Site]:
+    """Run a PostgreSQL server without standbys. Raises PostgresqlMissing."""
+    SETTINGS["max_connections"] = str(connections)
+    with closing(PostgresqlGroup(folder, standbys=0)) as server:
+        server.start()
+        environment = {**server.environment, "TESTPROJECT_ENGINE": "postgresql"}
+        yield Site(folder, server.processes, [{"NAME": str(folder / "unused")}], environment)
+
+
+def fill(site: Site) -> dict[str, bool]:
+    """Fill a new site. Return the names of the scenes, and whether PostgreSQL can play each."""
+    with site.clients(1) as (client,):
+        client.call("fill", wait=TIMEOUT_SECONDS)
+        return dict(client.call("scenes"))
+
+
+# ---- crowds
+
+
+class Crowd(NamedTuple):
+    """The seconds in all, the bystander's longest wait, and the processor milliseconds for each served visitor."""
+
+    seconds: float
+    bystander: float
+    processor: float
+    errors: Counter[str]
+
+
+def crowd(site: Site, scene: str, size: int, options: argparse.Namespace) -> Crowd:
+    """Play a scene once, in new processes."""
+    with site.clients(options.processes + 1) as workers:
+        *visitors, other = workers
+        other.call("reset", wait=TIMEOUT_SECONDS)
+        for place, worker in enumerate(visitors):
+            worker.call("prepare", scene=scene, role="visit", numbers=list(range(place, size, len(visitors))))
+        other.call("prepare", scene=scene, role="beside", numbers=[size])
+        used, began = site.used(workers), monotonic()
+        bystander = other.send("stand_by", "bystander", name="write")
+        started = [worker.send("start", seconds=options.timeout) for worker in workers]
+        *visits, beside = (each for future in started for each in future.result(options.timeout + TIMEOUT_SECONDS))
+        seconds, used = monotonic() - began, site.used(workers) - used
+        for worker in visitors:
+            worker.kill()
+        other.call("end")
+        writes, sold = bystander.result(TIMEOUT_SECONDS), other.call("sold")
+    errors = Counter(error for *_, error in (*visits, beside, *writes) if error)
+    if not errors and sold != size:
+        errors["not sold exactly once"] = abs(size - sold)
+    served = sum(not error for *_, error in visits)
+    return Crowd(seconds, max(end - start for start, end, _ in writes), used / max(served, 1) * 1000, errors)
+
+
+def crowds(folder: Path, options: argparse.Namespace) -> Iterator[bool]:
+    """Run the chosen crowds, and yield whether each has met its limits."""
+    with one_postgresql(folder, 2 * max(options.sizes) + 20) as postgresql, ExitStack() as nodes:
+        scenes, site = fill(postgresql), None
+        print(f"{'Here (on PostgreSQL)':30}visitors{'seconds':>15}{'bystander':>15}{'processor ms':>15}")
+        for scene, size in itertools.product(filter(re.compile(options.only).search, scenes), options.sizes):
+            if site is None:
+                site, _ = nodes.enter_context(three_nodes(folder, "postgresql"))
+                fill(site)
+            here = crowd(site, scene, size, options)
+            there = crowd(postgresql, scene, size, options) if scenes[scene] else None
+            in_time = here.seconds <= (there.seconds if there else 0) + 1 + size * VISITOR_SECONDS
+            met = in_time and here.bystander <= 1 + size * BYSTANDER_SECONDS and not here.errors
+            cells = [f"{here[n]:.1f}" + (f" ({there[n]:.1f})" if there else "") for n in range(3)]
+            print(f"{scene:30}{size:8}", *(f"{cell:>14}" for cell in cells), "" if met else "STALLS", flush=True)
+            for where, errors in {"here": here.errors, "on PostgreSQL": there.errors if there else {}}.items():
+                for error, count in errors.items():
+                    print(f"  {where}, {count} times {error}")
+            if here.errors:  # the locks of its killed visitors would delay the next crowd
+                nodes.close()
+                site = None
+            yield met
+
+
+# ---- overload
 
 
 def everywhere(workers: Sequence[Worker], verb: str, seconds: float, **arguments: Any) -> tuple[float, list[Any]]:
@@ -153,10 +243,12 @@ def overloads(folder: Path, options: argparse.Namespace) -> Iterator[bool]:
 
 
 def main() -> None:
-    parts = {"overload": overloads}
+    parts = {"crowds": crowds, "overload": overloads}
     parser = argparse.ArgumentParser("python -m benchmarks.crowds", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("part", nargs="?", choices=parts, help="default: all")
     parser.add_argument("--only", default="", help="a regular expression for the names of the cases")
+    parser.add_argument("--sizes", type=int, nargs="+", default=[30, 120, 360], help="default: %(default)s")
+    parser.add_argument("--timeout", type=float, default=60.0, help="seconds for a crowd; default: %(default)s")
     parser.add_argument("--seconds", type=float, default=120.0, help="of each overload; default: %(default)s")
     parser.add_argument("--processes", type=int, default=3, help="that share the visitors; default: %(default)s")
     parser.add_argument("--keep", type=Path, help="an existing folder in which to leave the logs and databases")
@@ -170,4 +262,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except PostgresqlMissing as missing:
+        sys.exit(f"The crowds need PostgreSQL: {missing}")
