@@ -240,8 +240,9 @@ class Connection:
 
     @property
     def has_read(self) -> bool:
-        """Whether a transaction is open and has read from a snapshot."""
-        return self._executor.transaction is not None and self._executor.transaction.base is not None
+        """Whether a transaction is open and has read."""
+        transaction = self._executor.transaction
+        return transaction is not None and (transaction.has_read or transaction.base is not None)
 
     @property
     def fences(self) -> Sequence[Fence]:

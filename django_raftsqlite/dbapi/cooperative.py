@@ -21,6 +21,7 @@ from ..sqlite.entry import Parameters, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import (
     COUNT_PUBLISHED,
+    WHOLE,
     Held,
     Holder,
     Segments,
@@ -37,8 +38,8 @@ from .published_locks import PublishedLocks, locks_of
 from .reading import Readers
 from .script import Step
 from .transaction import State, Transaction
-from .waiting.deadline import Deadline
-from .waiting.row_claim import RETRY_SECONDS, still_locked
+from .waiting.deadline import RETRY_SECONDS, Deadline
+from .waiting.rows import WAITS_WITHOUT_PARENTS, WORK_UNIT, RowWait, still_locked
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
@@ -48,8 +49,8 @@ BRIEF_SECONDS = 0.025
 Such code pauses only when the processors are busy, and stepping aside would then add to their work.
 """
 TOO_LARGE = "its statements or rows exceed 64 MiB"
-WORK_UNIT = 100
-"""The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
+PRIORITY_RETURNS = 10
+"""How often a transaction with row locks gets the turn before newcomers. Without a limit, jobs would starve those."""
 _STATEMENT_WORK = 10
 
 
@@ -107,7 +108,7 @@ class CooperativeTransaction(Transaction):
         steps_aside = self.policy.steps_aside
         late = node.config.lease_timeout if steps_aside is StepsAside.LATE else None
         pause = FIRST_PAUSE_SECONDS if steps_aside >= StepsAside.SOON else late
-        patience = deadline.limits.turn - deadline.limits.cluster
+        patience = deadline.limits.patience
         self._allowance = self._allowance._replace(pause=pause or inf, patience=patience)
         self._patient = patient
         self._must_stay = must_stay
@@ -115,7 +116,8 @@ class CooperativeTransaction(Transaction):
         self._first_turn = -inf
         self._locks = PublishedLocks(node, self._id)
         self._work = 0
-        self._row_waits = 0  # of the current statement
+        self._row_wait = RowWait(node, self._id)  # of the current statement
+        self._priority_returns = PRIORITY_RETURNS + 1
         self._has_segments = False  # whether the cluster's protocol has segments, as last read
 
     @property
@@ -124,20 +126,33 @@ class CooperativeTransaction(Transaction):
 
     def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
         if self.session is None:
-            super().write(pragmas, **options)
+            began = monotonic()
+            try:
+                super().write(pragmas, **options)
+            finally:
+                self._waited += monotonic() - began
             self._first_turn = monotonic()
 
     def commit(self) -> None:
         if monotonic() - self._first_turn < BRIEF_SECONDS:
             self._node.watcher.brief.add(self._caller)
+        self._begin_statement()
         super().commit()
+
+    def _begin_statement(self) -> None:
+        if self._row_wait.count:
+            self._row_wait = RowWait(self._node, self._id)
 
     def _author(self) -> Author:
         watcher = self._node.watcher
         watcher.watch(self._id, self.step_aside, at_once=self._steps_aside_soon)
-        exclusive = self.policy.exclusive and self._patient
-        author = (
-            super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows, exclusive=exclusive)
+        author = super()._author()
+        author = author._replace(
+            watcher=watcher.id,
+            takes_locks=self.policy.locks_rows,
+            exclusive=self.policy.exclusive and self._patient,
+            locks_parents=self._latest == "COMMIT" and self._row_wait.count >= WAITS_WITHOUT_PARENTS,
+            has_priority=self._locks.is_claimed and self._priority_returns > 0,
         )
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
@@ -168,11 +183,11 @@ class CooperativeTransaction(Transaction):
     # ---- the locks of the statements
 
     def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
-        self._row_waits = 0
+        self._begin_statement()
         try:
             return super().execute(sql, parameters, **options)
         finally:
-            if self._row_waits:
+            if self._row_wait.count:
                 self._release_unneeded()
 
     def rollback_to(self, name: str) -> None:
@@ -292,9 +307,9 @@ class CooperativeTransaction(Transaction):
         return Step(Statement(COUNT_PUBLISHED, (keys,), *self._moment(), result_digest(0, Result(rows=[(count,)]))))
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        if not self._row_waits:
+        if not self._row_wait.count:
             self._add_work(len(blocked.granted))
-        self._row_waits += 1
+        self._row_wait.count += 1
         if monotonic() >= (deadline := self.deadline.for_rows()):
             raise still_locked(blocked.by)
         with suppress(LeaseLost, HostLost):
@@ -302,8 +317,10 @@ class CooperativeTransaction(Transaction):
             pause = self._plan_pause(session, blocked.granted)
             if not self._locks.claim():
                 session.rollback()
-            elif self._end_turn(session, pause, blocked.wanted):
-                self._locks.wait(blocked, deadline, self._timeout)
+            elif self._end_turn(session, pause, self._row_wait.request(blocked)):
+                self._row_wait.wait(blocked, deadline, drains=self.policy.exclusive or not self.policy.locks_rows)
+                if self._steps_aside_soon and blocked.wanted.key != WHOLE:  # others probably want the same row
+                    self._allowance = self._allowance._replace(pause=MAX_PAUSE_SECONDS)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)
@@ -311,6 +328,7 @@ class CooperativeTransaction(Transaction):
     def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
         """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
         self._ended_session = session
+        self._priority_returns -= 1
         if self._steps_aside_soon:
             self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
@@ -334,7 +352,7 @@ class CooperativeTransaction(Transaction):
         return Holder(
             held,
             wanted,
-            session.base.version,
+            session.base.version if wanted is None else self._row_wait.place(wanted, session.base.version),
             self._node.config.address,
             os.getpid(),
             *self._thread,

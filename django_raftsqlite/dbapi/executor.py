@@ -28,7 +28,7 @@ from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node, SlowRead, 
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import may_be_blocked, read_holders
+from ..sqlite.replay.row_locks import may_be_blocked
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
 from ..sqlite.sql.direct_writes import Schema
@@ -234,6 +234,7 @@ class Executor:
                 return answer
             return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
         if transaction.policy.locks_rows and transaction.reader is None:
+            transaction.has_read = True
             return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
@@ -397,7 +398,9 @@ class Executor:
         """Return whether a direct write would probably be refused because of row locks, and waste a log entry."""
         with suppress(apsw.Error):
             connection = self._readers.idle().connection
-            return bool(holders := read_holders(connection)) and may_be_blocked(connection, holders, sql)
+            claims = self._node.row_claims
+            holders = claims.last_read = claims.last_read.reread(connection)
+            return bool(holders) and may_be_blocked(connection, holders, sql)
         return False
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from ..common.shortages import log_shortage
-from ..node.api import Node, RowLocked
+from ..node.api import Node
 from ..sqlite.entry import RowClaimChange, RowLock
 from ..sqlite.replay.row_locks import CHANGED, LOCKED, UNIQUE_VALUE, WHOLE, Held, Holder, grouped
 from .script import Step
 from .settling import parts
 from .settling.frozen_locks import FrozenLocks
-from .waiting.row_claim import RowClaim
 
 
 class PublishedLocks:
@@ -24,7 +23,7 @@ class PublishedLocks:
     def __init__(self, node: Node, transaction: str) -> None:
         self._node = node
         self._transaction = transaction
-        self._claim: RowClaim | None = None
+        self.is_claimed = False  # whether a record may exist, and is being renewed
         self.record: Holder | None = None
         self.frozen = FrozenLocks()
         self.unfrozen: Held = {}
@@ -33,18 +32,14 @@ class PublishedLocks:
         self._parts = 0  # the number of frozen parts
         self._steps = 0  # the number of the transaction's steps that may have locks in the record
 
-    @property
-    def is_claimed(self) -> bool:
-        """Whether a record may exist, and is being renewed."""
-        return self._claim is not None
-
     def claim(self) -> bool:
         """Begin to renew the record. Return False if no thread is available."""
         try:
-            self._claim = self._claim or RowClaim(self._node, self._transaction)
+            self._node.row_claims.add(self._transaction)
         except RuntimeError as error:
             log_shortage("a row lock", error)
             return False
+        self.is_claimed = True
         return True
 
     def claim_change(self, *, keep: bool) -> RowClaimChange | None:
@@ -53,14 +48,9 @@ class PublishedLocks:
 
     def close(self, *, released: bool) -> None:
         """Release the locks, unless the transaction's COMMIT has ``released`` them."""
-        claim, self._claim = self._claim, None
-        if claim is not None:
-            claim.close(released=released)
-
-    def wait(self, blocked: RowLocked, deadline: float, timeout: float) -> None:
-        """Wait for the lock that the record wants."""
-        assert self._claim is not None
-        self._claim.wait(blocked, deadline, timeout)
+        claims = self._node.row_claims
+        (claims.forget if released else claims.release)(self._transaction)
+        self.is_claimed = False
 
     def published(self, record: Holder | None, held: Held, steps: Sequence[Step]) -> None:
         """Note that a pause has published ``record`` for some steps, with the locks ``held`` outside frozen parts."""

@@ -31,9 +31,7 @@ from .settling.frozen_locks import PartSegments
 from .settling.pace import Pace
 from .settling.parts import SettledPart
 from .transaction import State, savepoint_statement
-
-JOB_WORK = 1000
-"""The work from which a transaction is a *job*, which waits for rows as long as the cluster is up."""
+from .waiting.rows import JOB_WORK
 
 _SOURCE = re.compile(r'(?:from|join)\s+"?(\w+)')
 
@@ -57,6 +55,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
     _pinned_session: WriteSession | None = None  # the session whose turn ended with the locks published
     _records_all_rows = False  # whether even large statements lock their rows one by one
     _is_large = False  # whether a pause has frozen parts
+    _has_paused_busy = False  # whether the transaction has stepped aside between two statements
     _owes_release = False  # whether the published locks may include some that are no longer needed
     _settled_size = 0  # the size of the script after the last pause
 
@@ -130,13 +129,13 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._lose(error)
             raise
         if self.session is self._ended_session:
-            self.deadline.outwaits_turns = True
+            self._has_paused_busy = True
             if self._is_large and is_awaited:
                 self._pace.let_writers_finish(self._node)
 
     def _doubt(self) -> str:
         """Return the reason why the transaction cannot be sure to return after a pause, or ""."""
-        if self.deadline.limits.turn == self.deadline.limits.cluster:
+        if not self.deadline.limits.patience:
             return "its connection would not wait for another turn"
         if why := self._why_not_repeatable():
             return why
@@ -153,13 +152,17 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _is_abridged(self) -> bool:
         return any(step.footprint.abridged for step in parts.unfrozen(self._net))
 
-    def _add_work(self, rows: int) -> None:
-        super()._add_work(rows)
-        if self._work >= JOB_WORK and self._patient and self._timeout:
-            self.deadline.outwaits_turns = self.deadline.outwaits_rows = True
+    def _begin_statement(self) -> None:
+        super()._begin_statement()
+        limits = self.deadline.limits
+        may_be_job = not limits.outwaits and limits.patience and (self._work >= JOB_WORK or self._has_paused_busy)
+        if may_be_job and monotonic() - self._began - self._waited > self._timeout:
+            self.deadline.limits = limits._replace(outwaits=True)
 
     def _author(self) -> Author:
-        return super()._author()._replace(needs_committed=self._is_large)
+        author = super()._author()
+        has_priority = author.has_priority and not (self._is_large or self._has_paused_busy)
+        return author._replace(needs_committed=self._is_large, has_priority=has_priority)
 
     def _timed(self, statement: Statement, *, movable: bool) -> Result:
         began = monotonic()

@@ -30,7 +30,8 @@ _NODE_WAITS = {
     "await_current": "asking the leader",
     "limit_staleness": "asking the leader",
     "reach": "waiting for newer writes",
-    "wait_for_entry": "waiting for a row lock",
+    "wait_for_entry": "letting other writers pass",
+    "wait_for_row": "waiting for a row lock",
 }
 _SESSION_WAITS = {"commit": "replicating"}
 

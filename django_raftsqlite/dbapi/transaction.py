@@ -128,6 +128,9 @@ class Transaction(ABC):
         self.lost: BaseException | None = None
         self.over = False
         self.committed = False
+        self.has_read = False  # without a snapshot, as at read committed
+        self._waited = 0.0  # the seconds spent in waits for other writers, and in rebases
+        self._queued: float | None = None  # when the present wait for the turn began
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.defines = self._depends_on_schema_change = False
@@ -332,7 +335,11 @@ class Transaction(ABC):
             self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
 
     def _begin(self, deadline: float) -> WriteSession:
-        return wait_for_turn(self._request_turn, self.deadline.limits, deadline)
+        self._queued = monotonic()
+        try:
+            return wait_for_turn(self._request_turn, self.deadline.limits, deadline)
+        finally:
+            self._queued = None
 
     def _begin_at_once(self) -> WriteSession:
         """Begin a session for a SELECT with NOWAIT, which concerns only rows if the transaction locks rows."""
@@ -368,7 +375,9 @@ class Transaction(ABC):
                     ) from None
 
     def _author(self) -> Author:
-        return Author(self._id, os.getpid(), threading.current_thread().name, monotonic() - self._began)
+        now = monotonic()
+        waited = 0.0 if self._queued is None else now - self._queued
+        return Author(self._id, os.getpid(), threading.current_thread().name, now - self._began, waited=waited)
 
     def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
         """Begin a session, and return it if ``select`` returns rows there. Otherwise roll back and return None."""
@@ -464,9 +473,10 @@ class Transaction(ABC):
         If that fails for any reason, the transaction is rolled back and accepts only ROLLBACK.
         """
         assert self.session is not None
-        session, self.session = self.session, None
+        session, self.session, began = self.session, None, monotonic()
         try:
             self.session = self._run_again(session, self.deadline.for_turn(), cause)
+            self._waited += monotonic() - began
         except BaseException as error:
             self._lose(error)
             raise

@@ -18,6 +18,7 @@ from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, RowClaimChange,
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
+from ..sqlite.replay.row_locks import Holders
 from ..sqlite.trial.locking import Locker
 from .events import Observer
 from .requests import Request
@@ -262,8 +263,11 @@ class Author(NamedTuple):
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
     share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
-    when other writers wait. ``takes_locks`` and ``exclusive`` are those of :attr:`locker`. A transaction whose
-    script is long ``needs_committed``: it does not run on top of COMMITs that are under way and would interrupt it.
+    when other writers wait. ``takes_locks``, ``exclusive`` and ``locks_parents`` are those of :attr:`locker`.
+
+    A transaction that ``has_priority`` gets the turn before newcomers. One that has already ``waited`` for some
+    seconds gets its place in the queue back. One whose script is long ``needs_committed``: it does not run on top of
+    COMMITs that are under way and would interrupt it.
     """
 
     transaction: str = ""
@@ -274,11 +278,14 @@ class Author(NamedTuple):
     takes_locks: bool = False
     exclusive: bool = False
     needs_committed: bool = False
+    locks_parents: bool = False
+    has_priority: bool = False
+    waited: float = 0.0
 
     @property
     def locker(self) -> Locker:
         """The transaction's part in row locking."""
-        return Locker(self.transaction, self.takes_locks, self.exclusive)
+        return Locker(self.transaction, self.takes_locks, self.exclusive, self.locks_parents)
 
 
 NOBODY = Author()
@@ -302,6 +309,14 @@ class RowLocked(Exception):
     def __init__(self, wanted: Sequence[Any], granted: Sequence[Sequence[Any]], by: str) -> None:
         super().__init__(f"a row is locked by {by}")
         self.wanted, self.granted, self.by = RowLock(*wanted), [RowLock(*each) for each in granted], by
+
+
+class Blockers(NamedTuple):
+    """The ``holders`` of an awaited lock, and the ``description`` and the ``work`` of the largest blocker."""
+
+    holders: Sequence[str]
+    description: str
+    work: int
 
 
 class SlowRead(Exception):
@@ -424,6 +439,22 @@ class Watcher(Protocol):
         """Stop watching a transaction, if it is watched."""
 
 
+class Claims(Protocol):
+    """An object that keeps the published row locks of this process's transactions from expiring."""
+
+    last_read: Holders
+    """All records as any thread of this process last read them, which spares the next one their decoding."""
+
+    def add(self, transaction: str) -> None:
+        """Renew a transaction's locks from now on. Raises RuntimeError if no thread is available."""
+
+    def forget(self, transaction: str) -> None:
+        """Stop renewing the locks, if there are any, because the transaction's COMMIT has released them."""
+
+    def release(self, transaction: str) -> None:
+        """Release the locks, if there are any, and wait a moment for that. Never raises."""
+
+
 class Node(Protocol):
     """One node, shared by all connections of this process. Thread-safe."""
 
@@ -441,6 +472,10 @@ class Node(Protocol):
     @property
     def watcher(self) -> Watcher:
         """The watcher of this process's transactions."""
+
+    @property
+    def row_claims(self) -> Claims:
+        """The renewer of this process's row locks."""
 
     def submit(
         self,
@@ -539,6 +574,16 @@ class Node(Protocol):
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
 
+    def wait_for_row(
+        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
+    ) -> Blockers | None:
+        """Wait until the lock that a transaction's record wants is free, or the record is gone, and return None.
+
+        If ``only`` names some transactions, no others are awaited. ``waited`` is the seconds of earlier calls. After
+        the timeout, return who is still in the way. Raises TransactionConflict for the victim of a deadlock, Ended,
+        Unavailable and HostLost.
+        """
+
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
         """Return the seconds for which a transaction has kept other writers waiting. Raises OperationalError.
 
@@ -633,6 +678,16 @@ class Backend(Protocol):
         allowance: Allowance = UNLIMITED,
         author: Author = NOBODY,
     ) -> BackendSession: ...
+
+    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
+        """Replicate renewals and releases of row locks together. Return the holders that were ended by force.
+
+        Raises OriginClosed or OperationalError unless all were applied. They may then be sent again under new ids.
+        """
+
+    def wait_for_row(
+        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
+    ) -> Sequence[Any] | None: ...
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         """Wait until one of a watcher's transactions should give up the turn, and return its id.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Any, TypeVar
 
@@ -17,8 +17,8 @@ from ..raft.driver import RaftDriver
 from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
-from ..sqlite.replay.locks import decode_lock_request, is_renewal
-from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig
+from ..sqlite.replay.locks import is_renewal
+from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, Blockers, LeaseLost, NodeConfig
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
@@ -33,6 +33,7 @@ from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .cluster.receipts import Receipts
+from .cluster.row_waits import RowWaits
 from .cluster.staleness import REFRESH_SHARE
 from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .errors import locked, of_refusal, stuck, unavailable, unknown
@@ -101,6 +102,7 @@ class Calls:
     _receipts: Receipts
     _member_changes: MemberChangeSender
     _transactions: Transactions
+    _row_waits: RowWaits
     _end_requests: EndRequests
     _serving: Serving
     _visibility: Visibility
@@ -134,13 +136,38 @@ class Calls:
             self._need(RESTORE_SINCE, "a restore", timeout=timeout)
         if request.kind is ItemKind.LOCK and not request.sent:
             self._need(LOCKS_SINCE, "a lock", timeout=timeout)
-        if is_renewal(request.kind, request.payload):
-            self._transactions.check_renewal(decode_lock_request(request.payload).lock_request.name)
         attempt = PendingRequest(request, self._deadline_clock.now() + timeout)
         outcome = self._execute(attempt, timeout, lambda: self._submit(attempt))
         if self.config.holds_cache and request.kind is ItemKind.TRANSACTION:
             self._await_receipts()
         return outcome
+
+    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
+        self._serving.require_leader(NOT_SENT, timeout)
+        deadline, ends = self._deadline_clock.now() + timeout, monotonic() + timeout + ANSWER_GRACE_SECONDS
+        attempts = [PendingRequest(request, deadline) for request in requests]
+        try:
+            for attempt in attempts:
+                self._requests.add(attempt)
+            self._driver.leave(self._leader_client.submit, *attempts)
+            # The last is settled last, so this thread wakes only once.
+            settlements = [attempt.wait(ends - monotonic()) for attempt in reversed(attempts)]
+        finally:
+            for attempt in attempts:
+                attempt.give_up()
+                self._requests.forget(attempt)
+        for settlement in settlements:
+            if not isinstance(settlement, Outcome):
+                raise self._unavailable("row locks were not renewed or released")
+            if settlement.status is Status.REFUSED:
+                raise OriginClosed
+        return self._transactions.ended_holders()
+
+    def wait_for_row(
+        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
+    ) -> Blockers | None:
+        self._apply_collected()
+        return self._row_waits.wait(transaction, only, waited, timeout)
 
     def _await_receipts(self) -> None:
         if self.view.connected:

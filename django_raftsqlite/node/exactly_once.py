@@ -23,6 +23,7 @@ from ..exceptions import (
     Unavailable,
 )
 from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, RowClaimChange, Statements, Status, Transaction
+from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, NodeConfig
@@ -265,6 +266,25 @@ class RequestSender:
                 self.origin.renew(request.id.origin)
             raise_unless_done(outcome)
             return outcome
+
+    def send_claims(self, claims: Sequence[LockRequest], timeout: float) -> Sequence[str]:
+        """Send renewals and releases of row locks, which may safely run twice, as :meth:`Backend.execute_claims`."""
+
+        def encoder(claim: LockRequest) -> Encode:
+            return lambda _id, _low_water: SentLockRequest(claim)
+
+        deadline = monotonic() + timeout
+        self.need_origin(deadline)
+        requests: list[Request] = []
+        try:
+            requests.extend(self.origin.create(encoder(claim), solo=False) for claim in claims)
+            return self._backends.current(deadline).execute_claims(requests, timeout=left(deadline))
+        except OriginClosed:
+            self.origin.renew(requests[0].id.origin)
+            raise Unavailable("this process must register with the cluster again", "too slow") from None
+        finally:
+            for request in requests:
+                self.origin.forget(request)
 
     def _seal(self, session: BackendSession) -> bool:
         """Make a session release scratch before anything is sent. Return False if the host is lost."""

@@ -48,6 +48,7 @@ from .cluster.preference import Preference, promotable
 from .cluster.read_lease import ReadLeaseClient
 from .cluster.receipts import PREFIX as RECEIPTS
 from .cluster.receipts import Receipts
+from .cluster.row_waits import RowWaits
 from .cluster.transactions import PREFIX as TRANSACTIONS
 from .cluster.transactions import EndRequests, Transactions
 from .disk_space import DiskSpace
@@ -192,6 +193,7 @@ class HostedNode(Calls):
             halted=suspect is not None,
         )
         self._applied = applier.applied
+        self._row_waits = RowWaits(lambda: machine.holders, self._applied, self._transactions.why_ended)
         self._lease_page = PageWriter(config.folder, config.mode, self._applied)
         self._overdue_locks = OverdueLocks(applier.locks)
         self._agreement = Agreement(config, machine)
@@ -385,7 +387,7 @@ class HostedNode(Calls):
         """Stop hosting: hand leadership over, close all parts, and release the folder's lock. Idempotent."""
         if self._closed:
             return
-        self._closing = True
+        self._closing = self._row_waits.closed = True
         self._attempts.stop()
         self._driver.call(self._health.stop, f"process {os.getpid()} no longer hosts this node")
         self._upkeep.stop()

@@ -9,16 +9,29 @@ from pathlib import Path
 from typing import Any
 
 from ..common.clock import boottime, monotonic
-from ..exceptions import OperationalError, Unavailable
+from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite.entry import Answer, Base, Fence, Result, RowClaimChange, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
-from .api import NOBODY, UNLIMITED, Allowance, Author, Backend, BackendSession, Moved, NodeConfig, RowLocked, Urgency
+from .api import (
+    NOBODY,
+    UNLIMITED,
+    Allowance,
+    Author,
+    Backend,
+    BackendSession,
+    Blockers,
+    Moved,
+    NodeConfig,
+    RowLocked,
+    Urgency,
+)
 from .attach.lease_page import PageReader
 from .backends import Backends, left
+from .cluster.row_claims import RowClaims
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
 from .start.clock_file import host_time
@@ -45,6 +58,7 @@ class ProcessNode:
         self._backends = Backends(config) if backends is None else backends
         self.request_sender = RequestSender(config, self._backends)
         self.watcher = TurnWatcher(self._backends)
+        self.row_claims = RowClaims(self.request_sender.send_claims, config.timeout)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
@@ -229,6 +243,20 @@ class ProcessNode:
             lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
         )
 
+    def wait_for_row(
+        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
+    ) -> Blockers | None:
+        ends = monotonic() + timeout
+
+        def wait(backend: Backend, _left: float = 0.0) -> Sequence[Any] | None:
+            return backend.wait_for_row(transaction, only, waited, timeout=left(ends))
+
+        try:
+            blockers = wait(self.backend())
+        except HostLost:  # the wait for the next host begins only now
+            blockers = self._backends.call_idempotent(wait, monotonic() + self.config.timeout)
+        return None if blockers is None else Blockers(*blockers)
+
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
         request = getattr(self.request_sender.latest, "request", b"") if sent else b""
         backend = self._backends.existing  # a new host would know nothing
@@ -305,6 +333,7 @@ class ProcessNode:
         if self._backends.mine:
             while self.before_close:
                 self.before_close.pop()()
+            self.row_claims.close()
             self.watcher.close()
             self._lease_page.close()
             self._backends.close(self._close_origins)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..common.shortages import outlives_shortages, start_thread
@@ -77,6 +78,25 @@ class Latch(Generic[T]):
             return None
         self._wake.acquire()  # another thread is between the two lines of set()
         return self._value
+
+
+class Signal:
+    """An event for one waiting thread, which each wait resets. Even the garbage collector may set it."""
+
+    __slots__ = ("_lock",)
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def set(self) -> None:
+        """End the current or the next wait."""
+        with suppress(RuntimeError):  # it is set already
+            self._lock.release()
+
+    def wait(self, seconds: float) -> None:
+        """Wait until the signal is set, or for so many seconds."""
+        self._lock.acquire(timeout=seconds)
 
 
 class Applied:

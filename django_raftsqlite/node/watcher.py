@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from operator import itemgetter
 
 from ..common.clock import monotonic
 from ..common.shortages import outlives_shortages, start_thread
@@ -81,7 +82,7 @@ class TurnWatcher:
         """Wait until a transaction is worth a poll. Return False if the thread should end instead."""
         with self._mutex:
             while not self._closed and (watched := list(self._watched.values())):
-                if (left := min(begins for _, begins in watched) - monotonic()) <= 0:
+                if (left := min(map(itemgetter(1), watched)) - monotonic()) <= 0:
                     return True
                 self._mutex.wait(left)
             self._thread = None

@@ -17,7 +17,7 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.dbapi import cooperative, read_committed
 from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.dbapi.settling import merging, parts
-from django_raftsqlite.dbapi.waiting import row_claim
+from django_raftsqlite.node.cluster import row_waits
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 
@@ -51,7 +51,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (cooperative, "WORK_UNIT", random.choice([1, 100])),
         (read_committed, "JOB_WORK", 1),
         (row_locks, "MAX_KEYS", random.choice([1, 1000])),
-        (row_claim, "DEADLOCK_SECONDS", 0.05),
+        (row_waits, "DEADLOCK_SECONDS", 0.05),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:
@@ -83,7 +83,7 @@ def hold(seed: int) -> None:
 def intrude(seed: int) -> None:
     """Change a product as if its lock had been lost."""
     random = Random(f"intrude {seed}")
-    with mock.patch.object(locking, "blockers", lambda *_: []):
+    with mock.patch.object(locking.Locking, "_blocker", lambda *_: None):
         Product.objects.filter(pk=random.randint(1, 3)).update(**{random.choice(["label", "amount"]): 77})
 
 

@@ -104,6 +104,12 @@ class GuestBackend:
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         return self._call(lambda: self._host.wait_for_entry(index, timeout=timeout))
 
+    def wait_for_row(self, *arguments: Any, timeout: float) -> Any:
+        return self._call(lambda: self._host.wait_for_row(*arguments, timeout=timeout))
+
+    def execute_claims(self, requests: Any, *, timeout: float) -> Any:
+        return self._call(lambda: self._host.execute_claims([*map(_copy, requests)], timeout=timeout))
+
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         return self._call(lambda: self._host.end_transaction(name, by, timeout=timeout))
 

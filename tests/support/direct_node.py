@@ -27,6 +27,7 @@ from django_raftsqlite.node.api import (
     StepsAside,
     Urgency,
 )
+from django_raftsqlite.node.cluster.row_claims import RowClaims
 from django_raftsqlite.sqlite.entry import (
     Answer,
     Base,
@@ -97,6 +98,8 @@ class DirectNode:
         self.submitted: list[Transaction] = []
         self.before_close: list[Callable[[], object]] = []
         self.watcher = DirectWatcher()
+        self.row_claims = RowClaims(self._send_claims, config.timeout)
+        self.before_close.append(self.row_claims.close)
         self.barriers = 0
         self.notes: Counter[str] = Counter()
         self.limits: list[float] = []
@@ -213,6 +216,14 @@ class DirectNode:
 
     def wait_for_entry(self, _index: int, *, timeout: float) -> int:
         return self._machine.applied_index
+
+    def wait_for_row(self, *_arguments: object, timeout: float) -> None:
+        """Let the statement try again at once."""
+
+    def _send_claims(self, requests, timeout: float) -> list[str]:
+        for request in requests:
+            self.request_lock(request, timeout=timeout)
+        return []
 
     def kept_waiting(self, _transaction: str, **_options: bool) -> float:
         return 0.0

@@ -2,5 +2,6 @@
 
 - ``modes`` states each transaction mode's policy.
 - ``deadline`` computes how long a statement waits for the turn and for rows.
+- ``rows`` waits for locked rows.
 - ``warning`` logs the transaction or statement for which others waited.
 """

@@ -22,6 +22,8 @@ class Limits(NamedTuple):
     - ``turn`` and ``row``: for the turn to write, and for locked rows.
     - ``statement``: for turns and rows together.
 
+    A job would lose too much by a timeout. If it ``outwaits`` the last three, it waits while the cluster is up.
+
     The host stops the clock of a wait while one long statement is applied (``node/telemetry/clocks.py``).
     """
 
@@ -29,6 +31,12 @@ class Limits(NamedTuple):
     turn: float
     row: float
     statement: float
+    outwaits: bool = False
+
+    @property
+    def patience(self) -> float:
+        """The time for which a wait for the turn goes on beyond the timeout."""
+        return self.turn - self.cluster
 
     @classmethod
     def of(cls, timeout: float, apply_timeout: float, *, read_committed: bool, patient: bool) -> Limits:
@@ -42,14 +50,12 @@ class Deadline:
     """The end of one statement's waits for other writers, as times of ``monotonic()``.
 
     The clock starts at the statement's first wait. The thread that holds the Connection's lock owns the object.
-    A job would lose too much by a timeout, so it ``outwaits_turns`` and ``outwaits_rows`` while the cluster is up.
     """
 
-    __slots__ = ("_ends", "_rows_end", "limits", "outwaits_rows", "outwaits_turns")
+    __slots__ = ("_ends", "_rows_end", "limits")
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
-        self.outwaits_turns = self.outwaits_rows = False
         self._ends: float | None = None
         self._rows_end: float | None = None
 
@@ -64,7 +70,7 @@ class Deadline:
 
     def for_statement(self) -> float:
         """Return the end of all waits."""
-        if self.outwaits_turns:
+        if self.limits.outwaits:
             return inf
         if self._ends is None:
             self._ends = monotonic() + self.limits.statement
@@ -72,13 +78,13 @@ class Deadline:
 
     def for_turn(self) -> float:
         """Return the end of a wait for the turn that begins now."""
-        return inf if self.outwaits_turns else min(monotonic() + self.limits.turn, self.for_statement())
+        return inf if self.limits.outwaits else min(monotonic() + self.limits.turn, self.for_statement())
 
     def for_rows(self) -> float:
         """Return the end of the waits for rows, of which the first may begin now."""
         if self._rows_end is None:
             self._rows_end = monotonic() + self.limits.row
-        return inf if self.outwaits_rows else min(self._rows_end, self.for_statement())
+        return inf if self.limits.outwaits else min(self._rows_end, self.for_statement())
 
 
 def is_outage(error: LeaseTimeout | Unavailable) -> bool:
@@ -98,8 +104,8 @@ def wait_for_turn(attempt: Callable[[float], T], limits: Limits, until: float) -
             return attempt(seconds)
         except (LeaseTimeout, Unavailable) as error:
             left = until - monotonic()
-            if is_outage(error) or limits.turn == limits.cluster or left <= 0:
+            if is_outage(error) or not limits.patience or left <= 0:
                 raise
-            # Behind a known holder, wait in one piece, since each attempt joins the end of the queue.
+            # Behind a known holder, wait in one piece, since a direct write would lose its place in the queue.
             seconds = min(limits.turn if isinstance(error, LeaseTimeout) else limits.cluster, left)
             time.sleep(RETRY_SECONDS)

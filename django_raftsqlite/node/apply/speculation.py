@@ -384,7 +384,7 @@ class ScratchLane:
             scratch.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
         holders = scratch.record(turn.author.locker)
-        if any(holder.segments for holder in holders.values()):
+        if holders.has_segments:
             turn.timer.see_job()
         return base
 

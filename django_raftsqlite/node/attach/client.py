@@ -59,6 +59,7 @@ class AttachedNode:
         self._pid = 0 if visitor else os.getpid()
         self.lost = False
         self._closed = False
+        self._heard = monotonic()  # when the host last answered any thread
         self._watched: socket.socket | None = None
         self._mutex = threading.Lock()
         self._idle: list[socket.socket] = []
@@ -76,6 +77,7 @@ class AttachedNode:
     staleness = _remote("staleness", Backend.staleness)
     reach = _remote("reach", Backend.reach)
     wait_for_entry = _remote("entry", Backend.wait_for_entry)
+    wait_for_row = _remote("row", Backend.wait_for_row)
     verify = _remote("verify", Backend.verify)
     claim_backup = _remote("claim_backup", Backend.claim_backup)
     snapshot = _remote("snapshot", Backend.snapshot)
@@ -96,6 +98,10 @@ class AttachedNode:
         finally:
             self._return_socket(sock)
         return outcome
+
+    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
+        ended: Sequence[str] = self._call(["claims", [*map(wire.encode_request, requests)], timeout], timeout)
+        return ended
 
     def begin(
         self,
@@ -213,6 +219,7 @@ class AttachedNode:
             if not isinstance(error, wire.Closed | TimeoutError):
                 raise
             raise self._gone(error) from error
+        self._heard = monotonic()
         if answer[0] == "ok":
             return answer[1]
         raised = wire.decode_error(answer)
@@ -229,6 +236,8 @@ class AttachedNode:
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
+            if monotonic() - self._heard < ALIVE_INTERVAL_SECONDS:
+                continue
             ping_timeout = max(deadline - monotonic(), CONNECT_TIMEOUT_SECONDS)
             try:
                 other = self._borrow_socket()
@@ -243,6 +252,7 @@ class AttachedNode:
             except BaseException:
                 other.close()
                 raise
+            self._heard = monotonic()
             self._return_socket(other)
 
     def _gone(self, error: Exception) -> HostLost:

@@ -148,6 +148,8 @@ class _Connection:
             "open_origin": (self._open_origin, _LAST),
             "close_origin": (host.close_origin, None),
             "execute": (self._execute, _LAST),
+            "claims": (self._execute_claims, _LAST),
+            "row": (host.wait_for_row, _LAST),
             "begin": (self._begin, 2),
             "run": (self._run, None),
             "seal": (self._seal, None),
@@ -205,8 +207,9 @@ class _Connection:
                 return False
         if (protocol, version) != (wire.PROTOCOL, __version__):
             text = (
-                f"process {os.getpid()} hosts this node with django-raftsqlite {__version__} (protocol "
-                f"{wire.PROTOCOL}), this process runs {version} (protocol {protocol}): restart the older of the two"
+                f"process {os.getpid()} hosts this node with django-raftsqlite {__version__} (socket format "
+                f"{wire.PROTOCOL}), this process runs {version} (socket format {protocol}): restart the older of "
+                "the two"
             )
             wire.send(self._socket, ["error", "OperationalError", text])
             return False
@@ -241,6 +244,9 @@ class _Connection:
 
     def _execute(self, *request: Any, timeout: float) -> bytes:
         return encode_outcome(self._host.execute(_checked(request), timeout=timeout))
+
+    def _execute_claims(self, requests: Sequence[Any], timeout: float) -> Sequence[str]:
+        return self._host.execute_claims([*map(_checked, requests)], timeout=timeout)
 
     def _begin(self, *arguments: Any, timeout: float) -> Any:
         pragmas, reason, nowait, allowance, author = arguments

@@ -38,7 +38,7 @@ from ...sqlite.errors import StatementError
 from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 12
+PROTOCOL = 13
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.

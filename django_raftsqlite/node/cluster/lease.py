@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import secrets
 import threading
+from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
+from operator import attrgetter
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
@@ -50,7 +52,7 @@ class Turn(Latch[int | TurnDenied]):
     - ``what`` is the first statement, and ``last`` the latest one.
     - ``timer`` has the time limits, and knows when the transaction should step aside.
     - ``gone()`` returns whether the transaction's process has ended, and may be called from any thread.
-    - ``since`` is the time when the transaction began.
+    - ``since`` is the time when the transaction began, and ``place`` orders the queue.
     - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
 
     The code that runs statements on scratch maintains the other attributes:
@@ -72,6 +74,7 @@ class Turn(Latch[int | TurnDenied]):
         "moved",
         "needs_committed",
         "nowait",
+        "place",
         "since",
         "timer",
         "what",
@@ -104,6 +107,7 @@ class Turn(Latch[int | TurnDenied]):
         self.needs_committed = author.needs_committed
         self.began = monotonic()
         self.since = self.began - author.age
+        self.place = not author.has_priority, self.began - author.waited
 
     @property
     def state(self) -> str:
@@ -127,6 +131,8 @@ class Turn(Latch[int | TurnDenied]):
 
 class LeaseQueue:
     """This node's queue of transactions that wait for the write lease, in order of arrival.
+
+    A transaction that returns to its row locks goes first, since the others might only queue for its rows.
 
     The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
     If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
@@ -204,7 +210,7 @@ class LeaseQueue:
             if turn.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
                 raise LeaseTimeout(f"database is locked (NOWAIT): the write lease is held by {first}")
-            self._waiting.append(turn)
+            insort(self._waiting, turn, key=attrgetter("place"))
             self._next()
 
     def begin(self, turn: Turn, index: int) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import takewhile
 from math import inf
+from operator import attrgetter
 
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.replay.locks import is_renewal
@@ -35,6 +36,7 @@ class Write:
 
     ``request`` is the request id, which keeps a resent copy from being queued twice. ``source`` is the address of the
     member that sent the item. ``deadline`` is the time, in seconds, at which the write is refused if still queued.
+    The sequencer notes whether the write ``takes_or_releases`` a lock.
     """
 
     request: bytes
@@ -42,6 +44,7 @@ class Write:
     solo: bool
     source: str
     deadline: float
+    takes_or_releases: bool = False
 
 
 @dataclass(slots=True)
@@ -95,10 +98,6 @@ class Refusal:
     text: str
 
 
-def _takes_or_releases(write: Write) -> bool:
-    return write.item.kind is ItemKind.LOCK and not is_renewal(*write.item)
-
-
 class Sequencer:
     """The leader's queue of writes and lease claims, served in order of arrival with one lease holder at a time.
 
@@ -134,6 +133,7 @@ class Sequencer:
         if write.request not in self.known:
             self.known[write.request] = len(write.item.payload)
             if write.item.kind is ItemKind.LOCK or write.request == LOCK_TICK:
+                write.takes_or_releases = write.request != LOCK_TICK and not is_renewal(*write.item)
                 self._locks.append(write)
             else:
                 self._queue.append(write)
@@ -228,7 +228,7 @@ class Sequencer:
         holder = self.holder
         if holder is None or holder.notified:
             return None
-        urges = not holder.urged and any(map(_takes_or_releases, self._locks))
+        urges = not holder.urged and any(map(attrgetter("takes_or_releases"), self._locks))
         if not (self._queue or urges or (self._locks and not holder.spare)):
             return None
         if not holder.spare:

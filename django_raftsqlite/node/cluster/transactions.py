@@ -10,8 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
-from ...sqlite.replay.locks import INTERNAL
-from ...sqlite.replay.row_locks import Holders, waits_for
+from ...sqlite.replay.row_locks import Holders
 from ..api import Ended
 from ..messages import Message, RaftPort
 from ..threads import Latch
@@ -42,7 +41,7 @@ class Transactions:
     again. The methods are thread-safe and never wait.
     """
 
-    def __init__(self, lease_queue: LeaseQueue, address: str = "", holders: Callable[[], Holders] = dict) -> None:
+    def __init__(self, lease_queue: LeaseQueue, address: str = "", holders: Callable[[], Holders] = Holders) -> None:
         self._address = address
         self._holders = holders
         self._lease_queue = lease_queue
@@ -75,10 +74,13 @@ class Transactions:
         with self._mutex:
             return list(self._open.values())
 
-    def check_renewal(self, lock: str) -> None:
-        """Raise Ended if ``lock`` is the claim on the row locks of a transaction that was ended by force."""
-        if lock.startswith(INTERNAL) and (why := self._ended.get(lock.removeprefix(INTERNAL))) is not None:
-            raise Ended(why)
+    def why_ended(self, name: str) -> str | None:
+        """Return the message for a transaction that was ended by force, or None."""
+        return self._ended.get(name)
+
+    def ended_holders(self) -> list[str]:
+        """Return the transactions that were ended by force, and still have row locks."""
+        return sorted(filter(self._ended.__contains__, self._holders()))
 
     def to_report(self) -> list[tuple[Any, ...]]:
         """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
@@ -96,12 +98,12 @@ class Transactions:
             )
             for turn in turns
         ]
-        for name, holder in holders.items():
-            if holder.node == self._address and name not in self._open:
-                others = waits_for(holders, name)
-                state = f"waiting for a row of {others[0]}" if others else "idle, with row locks"
-                seconds = round(max(time.time() - holder.began, 0.0), 1)
-                listed.append((name, holder.process, holder.thread, seconds, state, holder.statement))
+        paused = [each for each in holders.items() if each[1].node == self._address and each[0] not in self._open]
+        for name, holder in sorted(paused, key=lambda each: each[1].began)[:SHOWN]:
+            other = next(holders.awaited_by(name), None)
+            state = f"waiting for a row of {other}" if other else "idle, with row locks"
+            seconds = round(max(time.time() - holder.began, 0.0), 1)
+            listed.append((name, holder.process, holder.thread, seconds, state, holder.statement))
         return sorted(listed, key=lambda each: -each[3])[:SHOWN]
 
     def end(self, name: str, by: str) -> EndResult | None:

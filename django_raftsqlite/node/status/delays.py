@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ...sqlite.replay.row_locks import Holders, waits_for
+from ...sqlite.replay.row_locks import Holders
 from ..apply.applier import Applier
 from ..cluster.lease import LeaseQueue
 from ..messages import MemberReport
@@ -48,9 +48,9 @@ class Delays:
         turn, working = queue.holder, self._applier.working()
         if turn is not None and turn.timer.ran and queue.wanted:
             yield turn.author.transaction
-        for name, waiter in holders.items():
-            if waiter.wanted is not None:
-                yield from (other for other in waits_for(holders, name) if holders[other].holds(waiter.wanted))
+        for last, _ in holders.queues():
+            if (wanted := holders[last].wanted) is not None and any(holders.awaited_by(last)):
+                yield from (other for other in holders.holding(wanted) if other != last)
         if working is not None and (request := working[1].request) is not None:
             # No transaction can work while an entry is applied, not even one that has the turn.
             elsewhere = any(report.get("transactions") for report in reports.values())

@@ -16,7 +16,7 @@ from .ledger import Ledger
 from .locks import LockAction, Locks, LoggedLockRequest
 from .parts import Part, Parted, PartTable
 from .restoring import Restore
-from .row_locks import Holders, claim_request, drop_unclaimed, read_holders
+from .row_locks import Holders, claim_request, drop_unclaimed
 from .transactions import Decision
 
 
@@ -105,7 +105,7 @@ class Draft:
         """Take, renew or release a claim on row locks, after the transaction that carries ``change`` has run."""
         action = LockAction.TAKE if change.keep else LockAction.RELEASE
         self.locks.decide(claim_request(action, change.transaction, self.state.protocol))
-        self.holders = read_holders(connection)
+        self.holders = self.holders.reread(connection, change.transaction)
 
     def free_rows(self, connection: apsw.Connection) -> None:
         """Delete the row locks whose claims have ended."""

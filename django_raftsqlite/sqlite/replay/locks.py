@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, NamedTuple
 
 import apsw
@@ -156,12 +157,15 @@ class LockState:
     """The committed state of all locks.
 
     ``last`` is the newest number given to a holder or waiter. Locks expire by a clock that stops during outages, and
-    ``stood`` is the number of milliseconds by which that clock has fallen behind the log time.
+    ``stood`` is the number of milliseconds by which that clock has fallen behind the log time. ``count`` is the
+    number of claims, and none of them expires before ``earliest``. These two are not stored.
     """
 
     lines: dict[str, Line] = field(default_factory=dict)
     last: int = 0
     stood: int = 0
+    count: int = 0
+    earliest: float = -inf
 
 
 class Locks:
@@ -179,6 +183,8 @@ class Locks:
         self._changed: dict[str, Line] = {}
         self._last = known.last
         self._stood = known.stood
+        self._count, self._earliest = known.count, known.earliest
+        self._possibly_ended: list[str] | None = []
         self.step(before, time)
 
     def step(self, before: int, time: int) -> None:
@@ -190,11 +196,24 @@ class Locks:
         if self._known.lines:  # without claims, a jump of the clock has no effect
             self._stood += max(time - before - MAX_STEP_MS, 0)
         self.now = time - self._stood
+        if self.now >= self._earliest:
+            self._possibly_ended = None
+
+    def take_possibly_ended(self) -> list[str] | None:
+        """Return the locks that may have lost their last claim since the previous call, or None if any may have."""
+        names, self._possibly_ended = self._possibly_ended, []
+        return names
 
     def line(self, name: str) -> Line:
         """Return the holder of a lock, if any, followed by the waiters. Those that have expired are left out."""
-        claims = self._changed[name] if name in self._changed else self._known.lines.get(name, ())
-        return tuple(claim for claim in claims if claim.until > self.now)
+        return tuple(claim for claim in self._with_expired(name) if claim.until > self.now)
+
+    def _with_expired(self, name: str) -> Line:
+        return self._changed[name] if name in self._changed else self._known.lines.get(name, ())
+
+    def _change(self, name: str, line: Line) -> None:
+        self._count += len(line) - len(self._with_expired(name))
+        self._changed[name] = line
 
     def claims(self) -> list[Claim]:
         """Return the holders and waiters of all locks in the committed state, except those that have expired."""
@@ -206,6 +225,8 @@ class Locks:
         The row has the requester's fencing token, or 0 if the requester does not hold the lock. It also has the
         description of the holder, or else of the first waiter.
         """
+        if self._possibly_ended is not None:
+            self._possibly_ended.append(request.name)
         line = self.line(request.name)
         mine = next((claim for claim in line if claim.owner == request.owner), None)
         others = tuple(claim for claim in line if claim is not mine)
@@ -224,7 +245,8 @@ class Locks:
             mine = mine._replace(number=self._next(), held=True)  # granted only on request, so the owner is alive
         if mine is not None:
             others = tuple(sorted((*others, mine), key=lambda claim: (not claim.held, claim.number)))
-        self._changed[request.name] = others
+            self._earliest = min(self._earliest, mine.until)
+        self._change(request.name, others)
         token = mine.number if mine is not None and mine.held else 0
         return Outcome(Status.DONE, Result(None, [(token, others[0].who if others else "")]))
 
@@ -264,6 +286,7 @@ class Locks:
         ``clock`` is 0, implausible or too low, the tokens instead jump ahead by :data:`NEW_LINEAGE`.
         """
         self._changed = dict.fromkeys(self._known.lines.keys() | self._changed.keys(), ())
+        self._count, self._possibly_ended = 0, None
         last = max(self._last, other)
         usable = EARLIEST_CLOCK < clock < LATEST_CLOCK and clock * 1000 > last
         self._last = clock * 1000 if usable else last + NEW_LINEAGE
@@ -278,13 +301,23 @@ class Locks:
         if self._changed:
             # The table is created on first use, because older versions lack the table and compare the schema.
             connection.execute(_SCHEMA)
-            for name, line in self._changed.items():
-                connection.execute(f"DELETE FROM {_TABLE} WHERE name = ?", (name,))
-                connection.executemany(f"INSERT INTO {_TABLE} VALUES (?, ?, ?, ?, ?, ?, ?)", line)
+            self._save_claims(connection)
         elif (self._last, self._stood) == (known.last, known.stood):
             return known
-        lines = {name: line for name, line in {**known.lines, **self._changed}.items() if line}
-        return LockState(lines, self._last, self._stood)
+        lines, earliest = known.lines | self._changed, self._earliest
+        for name in [name for name, line in self._changed.items() if not line]:
+            del lines[name]
+        if self.now >= earliest:
+            earliest = min((claim.until for line in lines.values() for claim in line), default=inf)
+        return LockState(lines, self._last, self._stood, self._count, earliest)
+
+    def _save_claims(self, connection: apsw.Connection) -> None:
+        before = {claim for name in self._changed for claim in self._known.lines.get(name, ())}
+        after = {claim for line in self._changed.values() for claim in line}
+        written = sorted(after - before)
+        gone = sorted({claim[:2] for claim in before - after} - {claim[:2] for claim in written})
+        connection.executemany(f"DELETE FROM {_TABLE} WHERE name = ? AND number = ?", gone)
+        connection.executemany(f"INSERT OR REPLACE INTO {_TABLE} VALUES (?, ?, ?, ?, ?, ?, ?)", written)
 
     def _next(self) -> int:
         self._last += 1
@@ -292,9 +325,12 @@ class Locks:
 
     def _free_slots(self) -> int:
         """Drop the fully expired locks, and return how many more holders and waiters :data:`MAX_CLAIMS` allows."""
+        if self.now < self._earliest:
+            return MAX_CLAIMS - self._count
         names = self._known.lines.keys() | self._changed.keys()
         lines = {name: self.line(name) for name in sorted(names)}
-        self._changed |= {name: () for name, line in lines.items() if not line}
+        for name in [name for name, line in lines.items() if not line]:
+            self._change(name, ())
         return MAX_CLAIMS - sum(map(len, lines.values()))
 
 
@@ -303,7 +339,9 @@ def load_known(connection: apsw.Connection) -> LockState:
     lines: dict[str, Line] = {}
     for claim in read_claims(connection):
         lines[claim.name] = (*lines.get(claim.name, ()), claim)
-    return LockState(lines, load_number(connection, "tokens"), load_number(connection, "stood"))
+    return LockState(
+        lines, load_number(connection, "tokens"), load_number(connection, "stood"), sum(map(len, lines.values()))
+    )
 
 
 def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Claim]:

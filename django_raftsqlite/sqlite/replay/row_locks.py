@@ -15,8 +15,10 @@ import json
 import sys
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache, reduce
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import reduce
+from itertools import chain
 from math import inf
 from operator import or_
 from types import MappingProxyType
@@ -37,6 +39,8 @@ UNIQUE_VALUE marks a lock that stands for no row.
 """
 ADMISSION = 0
 """The mode with which a transaction without locks waits behind those that wait for a whole table."""
+UNQUEUED = LOCKED | CHANGED
+"""The mode with which a transaction waits for a whole table, and lets later ones pass."""
 WHOLE = 0
 """The key that stands for all rows of a table."""
 EVERYTHING = RowLock("", WHOLE, LOCKED)
@@ -60,6 +64,9 @@ COUNT_PUBLISHED = "SELECT count(*) FROM _raftsqlite_meta WHERE key IN (SELECT va
 _MODE_BITS = 4
 _MODE_MASK = 2**_MODE_BITS - 1
 _CACHED_LOCKS = 2_000_000
+_AWAITED = -1
+# One row for all records, since each row of a result hands Python's interpreter to the other threads.
+_READ = "SELECT group_concat(substr(key, 6) || ' ' || hex(value)) FROM _raftsqlite_meta WHERE "
 
 Held = Mapping[str, Mapping[int, int]]
 """The modes of held locks, by table and key."""
@@ -186,8 +193,167 @@ class Holder(NamedTuple):
         return pack((*self[:-1], named) if self.work or named else self[:-2])  # older versions lack both fields
 
 
-Holders = Mapping[str, Holder]
-"""The published records, by the id of their transactions."""
+_Place = tuple[int, str]
+"""A record's ``since``, and the id of its transaction."""
+_Index = dict[Any, tuple[_Place, ...]]
+
+
+class Holders(Mapping[str, Holder]):
+    """The published records by the id of their transactions, with indexes of who holds and awaits each lock.
+
+    The object never changes, so any thread may use it. A successor decodes and indexes only the changed records.
+    """
+
+    def __init__(self) -> None:
+        self._records: dict[str, Holder] = {}
+        self._stored: dict[str, str] = {}  # each record as _READ gives it
+        self._rows: _Index = {}  # by table and key, or None for all keys in segments
+        self._tables: _Index = {}  # by table and bit of the mode, or _AWAITED
+        self._queues: _Index = {}  # by the wanted table and key; those who await ADMISSION stand apart
+        self._threads: _Index = {}
+
+    def __getitem__(self, transaction: str) -> Holder:
+        return self._records[transaction]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._records)
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def __repr__(self) -> str:
+        return repr(self._records)
+
+    # ---- successors
+
+    def reread(self, connection: apsw.Connection, only: str | None = None) -> Holders:
+        """Return the records that a connection sees. With ``only``, no other transaction's can have changed."""
+        query = "key > 'rows ' AND key < 'rows!'" if only is None else "key = 'rows ' || ?"
+        with closing(connection.execute(_READ + query, None if only is None else (only,))) as cursor:
+            text: Any = next(cursor)[0]  # The open query keeps one snapshot for the segments, too.
+            found = set(text.split(",")) if text else set()
+            known = set(self._stored.values()) if only is None else {self._stored.get(only, "")} - {""}
+            if found == known:
+                return self
+            changed = self.without(stored.partition(" ")[0] for stored in known - found)
+            for stored in sorted(found - known):
+                changed._add(connection, stored)
+            return changed
+
+    def without(self, transactions: Iterable[str]) -> Holders:
+        """Return a copy that lacks some records."""
+        copy = Holders()
+        vars(copy).update((name, index.copy()) for name, index in vars(self).items())
+        for name in transactions:
+            holder = copy._records.pop(name)
+            del copy._stored[name]
+            for index, key in copy._entries(holder):
+                places = index.pop(key)
+                at = bisect_left(places, (holder.since, name))
+                if len(places) > 1:
+                    index[key] = places[:at] + places[at + 1 :]
+        return copy
+
+    def changes_since(self, earlier: Holders) -> set[str]:
+        """Return the transactions whose records were added, replaced or deleted."""
+        return set() if earlier is self else {name for name, _ in self._stored.items() ^ earlier._stored.items()}
+
+    def _add(self, connection: apsw.Connection, stored: str) -> None:
+        name, _, data = stored.partition(" ")
+        holder = _decode(bytes.fromhex(data))
+        if holder.segments:
+            holder = holder._replace(segments=_SEGMENTS.read(connection, name, holder))
+        self._records[name], self._stored[name], place = holder, stored, (holder.since, name)
+        for index, key in self._entries(holder):
+            places = index.get(key, ())
+            at = bisect_left(places, place)
+            index[key] = (*places[:at], place, *places[at:])
+
+    def _entries(self, holder: Holder) -> Iterator[tuple[_Index, object]]:
+        yield from ((self._rows, (table, key)) for table, keys in holder.held.items() for key in keys)
+        yield from ((self._rows, (table, None)) for table in holder.segments)
+        for table in holder.tables:
+            yield self._tables, (table, LOCKED)
+            if holder.modes_in(table) & KEY:
+                yield self._tables, (table, KEY)
+        if holder.wanted is not None:
+            yield self._tables, (holder.wanted.table, _AWAITED)
+            yield self._queues, holder.wanted if holder.wanted.mode == ADMISSION else holder.wanted[:2]
+        yield self._threads, (holder.node, holder.process, holder.thread_id)
+
+    # ---- questions
+
+    def tables(self, bit: int = LOCKED, *, without: str = "") -> set[str]:
+        """Return the tables with locks whose mode has LOCKED or KEY, perhaps ``without`` those of one transaction."""
+        return {
+            table
+            for (table, each), places in self._tables.items()
+            if each == bit and (len(places) > 1 or places[0][1] != without)
+        }
+
+    def awaited_tables(self, *, without: str = "") -> set[str]:
+        """Return the tables of the wanted locks."""
+        return self.tables(_AWAITED, without=without)
+
+    @property
+    def has_segments(self) -> bool:
+        """Whether a large transaction has locks."""
+        return any((table, None) in self._rows for table, _ in self._tables)
+
+    def queues(self) -> Iterator[tuple[str, int]]:
+        """Yield the last transaction that wants each row or table, and how many want it."""
+        return ((places[-1][1], len(places)) for places in self._queues.values())
+
+    def sharing_threads(self) -> list[list[str]]:
+        """Return the transactions of each thread that has several."""
+        threads = self._threads.values() if len(self._threads) < len(self) else ()
+        return [[name for _, name in places] for places in threads if len(places) > 1]
+
+    def holding(self, lock: RowLock) -> Iterator[str]:
+        """Yield the transactions whose locks exclude the request ``lock``. One may come twice."""
+        table, key, mode = lock
+        if not table:
+            groups = [self._tables[each, LOCKED] for each in sorted(self.tables())]
+        elif key == WHOLE:
+            groups = [self._tables.get((table, KEY if mode == KEY else LOCKED), ())] if mode else []
+        else:
+            groups = [self._rows.get((table, each), ()) for each in (key, WHOLE, None)]
+        return (name for _, name in chain(*groups) if self._records[name].holds(lock))
+
+    def blockers(self, transaction: str, lock: RowLock) -> Iterator[str]:
+        """Yield the transactions that hold ``lock``, and then those ahead in its queue, nearest first."""
+        mine = self._records.get(transaction)
+        place = inf
+        if mine is not None:
+            if lock.key != WHOLE and mine.mode_of(lock.table, lock.key):
+                return
+            place = -inf if mine.mode_of(lock.table, WHOLE) else mine.since if mine.wanted == lock else inf
+        yield from (name for name in self.holding(lock) if name != transaction)
+        yield from (name for name in self._ahead(lock, place) if name != transaction)
+
+    def awaited_by(self, transaction: str) -> Iterator[str]:
+        """Yield the blockers of the lock that a transaction wants."""
+        mine = self._records.get(transaction)
+        return iter(()) if mine is None or mine.wanted is None else self.blockers(transaction, mine.wanted)
+
+    def last_awaited_by(self, transaction: str) -> str | None:
+        """Return the blocker that a waiter probably waits for longest, or None if the transaction does not wait."""
+        if (first := next(self.awaited_by(transaction), None)) is None:
+            return None
+        mine = self._records[transaction]
+        assert mine.wanted is not None
+        return first if mine.mode_of(mine.wanted.table, WHOLE) else next(self._ahead(mine.wanted, mine.since), first)
+
+    def _ahead(self, lock: RowLock, place: float) -> Iterator[str]:
+        if lock.mode == ADMISSION:
+            queues = [lock[:2], EVERYTHING[:2]]
+        else:
+            has_queue = lock.key != WHOLE and (lock.mode == LOCKED or (lock.mode == KEY and place < inf))
+            queues = [lock[:2]] if has_queue else []
+        for places in (self._queues.get(each, ()) for each in queues):
+            for _, name in reversed(places[: bisect_left(places, (place,))]):
+                if self._records[name].queues_for(lock, has_waited=place < inf):
+                    yield name
 
 
 def by_name(segments: Segments) -> dict[str, Segment]:
@@ -243,54 +409,9 @@ def for_record(held: Held, segments: Segments | None) -> tuple[Held, Segments]:
     return own, segmented
 
 
-def blockers(holders: Holders, transaction: str, lock: RowLock) -> list[str]:
-    """Return the transactions that hold ``lock``, and then those that are ahead of ``transaction`` in its queue."""
-    mine = holders.get(transaction)
-    place = inf
-    if mine is not None:
-        if lock.key != WHOLE and mine.mode_of(lock.table, lock.key):
-            return []
-        place = -inf if mine.mode_of(lock.table, WHOLE) else mine.since if mine.wanted == lock else inf
-    others = [(name, other) for name, other in holders.items() if name != transaction]
-    holding = [name for name, other in others if other.holds(lock)]
-    ahead = [(name, other) for name, other in others if other.since < place]
-    return holding + [name for name, other in ahead if other.queues_for(lock, has_waited=place < inf)]
-
-
 def waits_for(holders: Holders, transaction: str) -> list[str]:
-    """Return the transactions for which ``transaction`` is waiting."""
-    mine = holders.get(transaction)
-    return [] if mine is None or mine.wanted is None else blockers(holders, transaction, mine.wanted)
-
-
-def deadlock(holders: Holders, transaction: str) -> list[str]:
-    """Return a circle of waiting transactions whose victim is ``transaction``, or an empty list.
-
-    The victim has done the least work, and of several such, it was the last to join. A transaction also waits while
-    its thread is waiting in another transaction.
-    """
-    waits = {name: _obstacles(holders, name) for name in holders}
-    threads = {name: (each.node, each.process, each.thread_id) for name, each in holders.items()}
-    waiting = {threads[name]: [name] for name in holders if waits[name]}
-    rank = {name: (each.work, -each.since) for name, each in holders.items()}
-    paths, visited = [[transaction]], {transaction}
-    for path in paths:
-        for name in waits[path[-1]] or waiting.get(threads[path[-1]], []):
-            if name == transaction:
-                return path
-            if name not in visited and not (waits[name] and rank[name] < rank[transaction]):
-                visited.add(name)
-                paths.append([*path, name])
-    return []
-
-
-def _obstacles(holders: Holders, transaction: str) -> list[str]:
-    """Return the holders of an awaited lock, or else those ahead in its queue.
-
-    Those wait for the same holders, so ending one of them would not end a deadlock.
-    """
-    others, wanted = waits_for(holders, transaction), holders[transaction].wanted
-    return [name for name in others if wanted is not None and holders[name].holds(wanted)] or others
+    """Return all transactions for which ``transaction`` is waiting."""
+    return list(dict.fromkeys(holders.awaited_by(transaction)))
 
 
 def describe(holders: Holders, transaction: str) -> str:
@@ -305,19 +426,11 @@ def claim_request(action: LockAction, transaction: str, protocol: int = NEWEST) 
     return LockRequest(action, INTERNAL + transaction, bytes(16), lease)
 
 
-def read_holders(connection: apsw.Connection) -> dict[str, Holder]:
-    """Read the published records."""
-    rows: Any = connection.execute("SELECT key, value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'")
-    holders = {}
-    for key, value in rows:  # The open query keeps one snapshot for the segments, too.
-        name, holder = key.removeprefix("rows "), _decode(value)
-        holders[name] = (
-            holder._replace(segments=_SEGMENTS.read(connection, name, holder)) if holder.segments else holder
-        )
-    return holders
+def read_holders(connection: apsw.Connection) -> Holders:
+    """Read and decode all published records. :meth:`Holders.reread` is quicker for those who read them often."""
+    return Holders().reread(connection)
 
 
-@lru_cache(maxsize=256)
 def _decode(data: bytes) -> Holder:
     """Decode a record. Its segments lack their locks."""
     held, wanted, *rest = unpack(data)
@@ -367,12 +480,14 @@ def _big_endian(data: bytes) -> array[int]:
 
 def drop_unclaimed(connection: apsw.Connection, holders: Holders, locks: Locks) -> Holders:
     """Delete the records whose claims were released, have expired or were lost in a restore. Return the others."""
-    kept = {name: holder for name, holder in holders.items() if locks.line(INTERNAL + name)}
-    for name in sorted(holders.keys() - kept.keys()):
+    claims = locks.take_possibly_ended()
+    doubtful = holders if claims is None else (claim.removeprefix(INTERNAL) for claim in claims)
+    ended = sorted({name for name in doubtful if name in holders and not locks.line(INTERNAL + name)})
+    for name in ended:
         connection.execute("DELETE FROM _raftsqlite_meta WHERE key = 'rows ' || ?", (name,))
         segments = f"keys {name} ", f"keys {name}!"
         connection.execute("DELETE FROM _raftsqlite_meta WHERE key > ? AND key < ?", segments)
-    return kept
+    return holders.without(ended) if ended else holders
 
 
 def redefined_names(sql: str) -> frozenset[str]:
@@ -386,17 +501,15 @@ def may_be_blocked(connection: apsw.Connection, holders: Holders, sql: str) -> b
 
     This is a rule of replay. It depends only on the SQL text, the schema and the records.
     """
-    tables = {table for holder in holders.values() for table in holder.tables}
+    tables = holders.tables()
     if traits(sql).verb not in DML:
         return not tables.isdisjoint(redefined_names(sql))
     target = target_table(sql)
-    reached = [*tables, *(holder.wanted.table for holder in holders.values() if holder.wanted)]
+    reached = [*tables | holders.awaited_tables()]
     for table in reached:
         reached.extend({parent for parent, cascades in _parents(connection, table) if cascades}.difference(reached))
     return target in reached or any(
-        holder.holds(RowLock(parent, WHOLE, KEY))
-        for parent, _ in _parents(connection, target)
-        for holder in holders.values()
+        any(holders.holding(RowLock(parent, WHOLE, KEY))) for parent, _ in _parents(connection, target)
     )
 
 

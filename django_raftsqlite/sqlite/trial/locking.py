@@ -6,7 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 import apsw
@@ -26,7 +26,6 @@ from ..replay.row_locks import (
     WHOLE,
     Blocked,
     Holders,
-    blockers,
     describe,
     redefined_names,
 )
@@ -50,11 +49,13 @@ class Locker(NamedTuple):
     """A transaction's part in row locking. Every transaction waits for the locks on the rows that it writes.
 
     A transaction that ``takes_locks`` gets a footprint with each result. An ``exclusive`` one waits for all locks.
+    The COMMIT of one that ``locks_parents`` keeps the free parents of its rows while it waits for another.
     """
 
     transaction: str = ""
     takes_locks: bool = False
     exclusive: bool = False
+    locks_parents: bool = False
 
 
 class Locking:
@@ -72,13 +73,13 @@ class Locking:
         self._recorder = recorder
         self._keys_of = keys_of
         self._locker = locker
-        others = [holder for name, holder in holders.items() if name != locker.transaction]
-        self._holders = holders if others else {}
+        name, mine = locker.transaction, holders.get(locker.transaction)
+        self._holders = holders if len(holders) > (mine is not None) else Holders()
         # Only the rows of tables in which others hold or await a lock are compared one by one.
-        self._contended = {table for holder in others for table in holder.tables}
-        self._contended |= {holder.wanted.table for holder in others if holder.wanted}
-        self._keyed = {table for holder in others for table in holder.tables if holder.modes_in(table) & KEY}
-        mine = holders.get(locker.transaction)
+        self._contended = holders.tables(without=name) | holders.awaited_tables(without=name)
+        self._keyed = holders.tables(KEY, without=name)
+        if mine is not None and locker.locks_parents:
+            self._keyed |= mine.tables  # the parents that it has locked so far
         if mine is not None and mine.wanted is not None and mine.wanted.mode == KEY:
             self._keyed.add(mine.wanted.table)  # an earlier waiter for that row goes first
         self._admitted = not locker.takes_locks or (mine is not None and mine.is_admitted)
@@ -112,10 +113,19 @@ class Locking:
 
         Even a transaction that takes no locks keeps the rows of those writes while it waits.
         """
+        kept = [] if self._locker.takes_locks else self._referring
+        self._wait_for(self._parents(), chain(kept, self._free_parents() if self._locker.locks_parents else ()))
+
+    def _parents(self) -> Iterator[RowLock]:
         for encoded in self._settled_references if self._keyed else ():
-            self._wait_for(settled.parents(self._connection, self._keys_of, encoded, self._keyed))
-        parents = (each.parent for each in self._references if each.remains(self._connection))
-        self._wait_for(parents, () if self._locker.takes_locks else self._referring)
+            yield from settled.parents(self._connection, self._keys_of, encoded, self._keyed)
+        yield from (each.parent for each in self._references if each.remains(self._connection))
+
+    def _free_parents(self) -> Iterator[RowLock]:
+        for parent in self._parents():
+            lock = parent._replace(mode=LOCKED)
+            if not self._blocker(parent) and set(self._holders.holding(lock)) <= {self._locker.transaction}:
+                yield lock
 
     def _write(self, statement: Statement) -> Result:
         target, takes_locks = target_table(statement.sql), self._locker.takes_locks
@@ -130,7 +140,8 @@ class Locking:
             locks = touched.locks()
             new = {row.lock for row in touched.rows if row.operation == "INSERT"}
             self._acquire(locks, new)
-            if references := [each for each in touched.references(self._keyed) if self._blockers(each.parent)]:
+            found, keeps_all = touched.references(self._keyed), self._locker.locks_parents
+            if references := [each for each in found if keeps_all or self._blocker(each.parent)]:
                 self._references += references
                 # The statement will run again, and may then get other rowids.
                 numbered = new.intersection(row.lock for row in touched.rows if row.table.is_named_by_rowid)
@@ -165,7 +176,7 @@ class Locking:
         skipped.
         """
         table = RowLock(target_table(statement.sql), WHOLE, LOCKED)
-        if not self._blockers(table):
+        if not self._blocker(table):
             return
         try:
             with self._connection.counters.uncounted(), self._savepoint(keep=False):
@@ -271,7 +282,7 @@ class Locking:
         for alias, key in keyed.keys(row):
             table = keyed.tables[alias]
             lock = RowLock(table.name, table.identity.key(key), LOCKED)
-            if lock.key in held.get(table.name, ()) or self._blockers(lock):
+            if lock.key in held.get(table.name, ()) or self._blocker(lock):
                 locked[alias, key] = None
                 return False
         return True
@@ -298,11 +309,11 @@ class Locking:
 
     def _wait_for(self, requests: Iterable[RowLock], granted: Iterable[RowLock] = ()) -> None:
         for request in requests:
-            if others := self._blockers(request):
-                raise Blocked(request, list(granted), describe(self._holders, others[0]))
+            if other := self._blocker(request):
+                raise Blocked(request, list(granted), describe(self._holders, other))
 
-    def _blockers(self, request: RowLock) -> list[str]:
-        return blockers(self._holders, self._locker.transaction, request)
+    def _blocker(self, request: RowLock) -> str | None:
+        return next(self._holders.blockers(self._locker.transaction, request), None)
 
 
 def _may_skip_rows(sql: str, table: TableKeys | None) -> bool:

@@ -21,7 +21,7 @@ from ..file import wal
 from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import PUBLISH, Blocked, Holders, read_holders
+from ..replay.row_locks import PUBLISH, Blocked, Holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
@@ -71,6 +71,7 @@ class Scratch:
         self._on_top = self._takes_locks = False
         self._protocol = self._definitions = 0
         self._locking: Locking | None = None
+        self._holders = Holders()
         self._keys: dict[str, TableKeys | None] = {}
         self.base: Base | None = None
 
@@ -124,7 +125,7 @@ class Scratch:
 
     def record(self, locker: Locker = _NOBODY) -> Holders:
         """Make the transaction just begun respect the row locks, and record its changed rows. Return those locks."""
-        holders = read_holders(self._connection)
+        holders = self._holders = self._holders.reread(self._connection)
         self._takes_locks = locker.takes_locks
         if holders or locker.takes_locks:
             self._locking = Locking(self._connection, self._recorder, self._keys_of, locker, holders)

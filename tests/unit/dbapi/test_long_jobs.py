@@ -10,10 +10,11 @@ import pytest
 from django_raftsqlite.dbapi import cooperative, script
 from django_raftsqlite.dbapi.settling import pace, parts
 from django_raftsqlite.dbapi.transaction import State
-from django_raftsqlite.dbapi.waiting import row_claim, warning
+from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
 from django_raftsqlite.node.apply.session import LocalSession
+from django_raftsqlite.node.cluster import row_claims, row_waits
 from django_raftsqlite.node.cluster.turn_timer import TurnTimer
 from django_raftsqlite.sqlite.entry import decode_transaction
 from django_raftsqlite.sqlite.replay import row_locks
@@ -97,7 +98,7 @@ def test_a_busy_job_lets_a_request_for_a_lock_pass(site):
 
 
 def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, monkeypatch, commits):
-    monkeypatch.setattr(row_claim, "RENEW_SECONDS", 0.01)
+    monkeypatch.setattr(row_claims, "RENEW_SECONDS", 0.01)
     job = paused(site, FIRST)
     waiter = site.start(site.connect().execute, FIRST)
     job.execute(ADD).fetchall()
@@ -179,7 +180,7 @@ def test_a_job_keeps_its_turn_if_it_asks_to(site):
 def test_a_job_without_a_thread_for_its_locks_keeps_its_turn_and_its_ids(site):
     job = begin(site)
     ((own,),) = job.execute(ADD).fetchall()
-    with fails_once(row_claim, "start_thread", NO_THREAD):
+    with fails_once(row_claims, "start_thread", NO_THREAD):
         work_until_done(job, "SELECT 1 FROM item", visit := site.pool.submit(site.rows, ADD))
     job.commit()
     assert visit.result() == [(own + 1,)]
@@ -311,7 +312,7 @@ def test_a_lost_turn_never_makes_a_job_write_back_a_value_that_it_had_left_uncha
 
 
 def test_the_rows_of_a_waiting_statement_count_as_work_in_a_deadlock(site, monkeypatch):
-    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
     site.rows(MANY)
     short, job = paused(site, *["UPDATE item SET n = n + 1 WHERE id = 1500"] * 11), begin(site)
     updating = site.start(job.execute, "UPDATE item SET n = 1")
@@ -342,7 +343,7 @@ def test_a_rollback_into_the_settled_part_frees_its_rows_and_sends_none_of_them(
 def test_a_quick_return_notices_a_change_of_any_column_even_if_the_locks_were_ignored(site, monkeypatch, own):
     site.rows(MANY)
     job = paused(site, own)
-    monkeypatch.setattr(locking, "blockers", lambda *_: [])
+    monkeypatch.setattr(locking.Locking, "_blocker", lambda *_: None)
     site.rows("UPDATE item SET name = 'changed' WHERE id = 700")
     with pytest.raises(TransactionConflict):
         job.commit()
@@ -361,7 +362,7 @@ def test_a_commit_waits_for_the_parents_of_settled_rows(site, children):
 
 @pytest.mark.parametrize("job_waits_first", [True, False])
 def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch, job_waits_first):
-    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
     job, short = paused(site, FIRST, *[ADD] * 20), paused(site, SECOND)
     order = [(job, SECOND), (short, FIRST)][:: 1 if job_waits_first else -1]
     waits = {each: site.start(each.execute, sql) for each, sql in order}
@@ -371,7 +372,7 @@ def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch,
 
 
 def test_a_transaction_that_only_queues_for_a_row_of_a_deadlock_is_not_its_victim(site, monkeypatch):
-    monkeypatch.setattr(row_claim, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
     job, smaller = paused(site, FIRST, *[ADD] * 40), paused(site, SECOND, *[ADD] * 20)
     bystander = site.start(begin(site).execute, FIRST)
     waits = [site.start(each.execute, sql) for each, sql in ((smaller, FIRST), (job, SECOND))]

@@ -13,7 +13,7 @@ from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import read_committed, transaction
 from django_raftsqlite.dbapi.errors import borrowed
 from django_raftsqlite.dbapi.transaction import State
-from django_raftsqlite.dbapi.waiting import deadline, row_claim
+from django_raftsqlite.dbapi.waiting import deadline
 from django_raftsqlite.exceptions import (
     IntegrityError,
     LeaseTimeout,
@@ -24,6 +24,7 @@ from django_raftsqlite.exceptions import (
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.attach import wire
+from django_raftsqlite.node.cluster import row_claims
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay import row_locks
@@ -500,7 +501,7 @@ def test_a_transaction_that_has_lost_its_locks_conflicts_even_if_its_rows_are_un
 @pytest.mark.parametrize("sql", [FIRST, "UPDATE item SET n = n", f"SELECT id FROM item {FOR_UPDATE}"])
 def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, monkeypatch, sql):
     holder = site.begin(sql)
-    monkeypatch.setattr(locking, "blockers", lambda *_: [])
+    monkeypatch.setattr(locking.Locking, "_blocker", lambda *_: None)
     site.rows(FIRST)
     with pytest.raises(TransactionConflict):
         holder.commit()
@@ -636,8 +637,8 @@ def test_skip_locked_fills_its_slice_with_free_rows(site, rest, found):
 def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, held, found):
     site.rows(MANY)
     site.begin(held)
-    worker, tested, blockers = site.begin(), [], locking.blockers
-    monkeypatch.setattr(locking, "blockers", lambda *request: tested.append(request) or blockers(*request))
+    worker, tested, blockers = site.begin(), [], row_locks.Holders.blockers
+    monkeypatch.setattr(row_locks.Holders, "blockers", lambda *request: tested.append(request) or blockers(*request))
     assert worker.execute(f"SELECT id FROM item ORDER BY n, id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == found
     assert len(tested) < 10
 
@@ -656,7 +657,7 @@ def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(
 
 def test_a_waiter_without_a_thread_for_its_claim_tries_again(site):
     holder = site.begin(FIRST)
-    with fails_once(row_claim, "start_thread", NO_THREAD):
+    with fails_once(site.node.row_claims, "add", NO_THREAD):
         waiter = site.start(site.connect().execute, FIRST)
     holder.commit()
     waiter.result(scaled(10))
@@ -665,10 +666,10 @@ def test_a_waiter_without_a_thread_for_its_claim_tries_again(site):
 
 @pytest.mark.parametrize("error", [MemoryError(), NO_THREAD], ids=repr)
 def test_row_locks_are_renewed_again_after_a_shortage(site, monkeypatch, error):
-    monkeypatch.setattr(row_claim, "RENEW_SECONDS", 0.05)
+    monkeypatch.setattr(row_claims, "RENEW_SECONDS", 0.05)
     holder = site.begin(FIRST)
     for _ in range(2):
-        with fails_once(site.node, "request_lock", error, thread="raftsqlite-row-locks"):
+        with fails_once(site.node.row_claims, "_send", error, thread="raftsqlite-row-locks"):
             assert site.holders()
     holder.commit()
 
@@ -708,7 +709,7 @@ def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(
 def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_writer(site, monkeypatch):
     wakes = threading.Event()
     monkeypatch.setattr(
-        "django_raftsqlite.dbapi.waiting.row_claim.RowClaim._next_entry", lambda *_: wakes.wait(scaled(5))
+        "django_raftsqlite.node.cluster.row_waits.RowWaits._await_entry", lambda *_: wakes.wait(scaled(5))
     )
     renaming = site.begin("UPDATE item SET name = 'x' WHERE id = 1")
     waiter = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('a')")
