@@ -62,6 +62,11 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
     first = next(iter(clusters.values()))
     placement = [f"{label}: {text}" for label, text in _placement(first)] if _is_ranked(first) else []
     placement += [f"The {label} {text}" for label, text in _promotions(first)]
+    placement += [
+        f"The {label}{f' of {alias}' if len(clusters) > 1 else ''} was {text}."
+        for alias, status in clusters.items()
+        for label, text in _write_lock(status)
+    ]
     return "\n".join(
         [*table(rows), "", *_members(first), *placement, "", "For more: manage.py raft status --details"]
     )
@@ -91,6 +96,7 @@ def render(alias: str, status: NodeStatus) -> str:
         ("protocol", _protocol(status["protocol"])),
         ("host", f"process {host.get('pid')}" + (f", {len(attached)} attached" if attached else "") + _shy(host)),
         ("write lease", status.get("lease") or "free"),
+        *_write_lock(status),
     ]
     if (certificate := status.get("certificate")) and certificate["expires"] is not None:
         pairs.append(
@@ -133,6 +139,17 @@ def render(alias: str, status: NodeStatus) -> str:
     width = max(len(label) for label, _ in pairs)
     lines = [f"{label:<{width}}  {value}" for label, value in pairs]
     return "\n".join([*lines, "", *_members(status)])
+
+
+def _write_lock(status: NodeStatus) -> Iterable[tuple[str, str]]:
+    if (lock := status.get("write_lock")) is None:
+        return
+    text = f"held for {100 * lock['held']:.0f} % of the last minute"
+    if (most := lock["most_awaited"]) is not None:
+        whom = f"transaction {most['transaction']}" if most["transaction"] else "their turn"
+        table = f", on the table {most['table']}" if most["table"] else ""
+        text += f"; {most['waiting']} of {lock['waiting']} waiting writers wait for {whom}{table}"
+    yield "write lock", text
 
 
 def _is_ranked(status: NodeStatus) -> bool:

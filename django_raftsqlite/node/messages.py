@@ -20,6 +20,10 @@ Message = dict[str, Any]
 Outcomes = list[tuple[RequestId, Outcome]]
 
 
+TurnsReport = tuple[float, int, str, str]
+"""A node's share of the last minute with the turn, its waiters, and its holder's id and first written table."""
+
+
 class MemberReport(TypedDict, total=False):
     """The state that a member sends to the other members twice a second.
 
@@ -44,6 +48,7 @@ class MemberReport(TypedDict, total=False):
     # Work in progress
     applying: ApplyingStatus | None
     turn: str | None  # the description of the transaction that has the turn
+    turns: TurnsReport
     transactions: list[tuple[Any, ...]]
     prepared: int  # the last long entry that the member has executed up to its COMMIT
     read_wait: float | None  # the seconds that a current read usually waits if no lease answers it

@@ -267,6 +267,22 @@ class NodeMeasures(TypedDict):
     sqlite: str
 
 
+class AwaitedStatus(TypedDict):
+    """The transaction and the table for which most writers are waiting, as far as they are known."""
+
+    transaction: str | None
+    table: str | None
+    waiting: int
+
+
+class WriteLockStatus(TypedDict):
+    """The share of the last minute for which the write lock was ``held``, and the transactions that wait now."""
+
+    held: float
+    waiting: int
+    most_awaited: AwaitedStatus | None
+
+
 class NodeStatus(NodeMeasures):
     """The status of a node and its cluster, as printed by ``manage.py raft status --format json``."""
 
@@ -306,6 +322,7 @@ class NodeStatus(NodeMeasures):
     problem: str | None
     host: HostStatus
     lease: str | None
+    write_lock: WriteLockStatus
     waiting: int
     queue: list[str]
     transactions: list[TransactionStatus]

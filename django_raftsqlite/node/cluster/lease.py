@@ -18,6 +18,7 @@ from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
 from ..messages import Host
 from ..threads import Applied, Latch
 from .turn_timer import TurnTimer
+from .utilization import Utilization
 
 UNUSABLE_LEASE_SECONDS = 0.1
 """The time, in seconds, that a node may keep the lease while it is still applying earlier log entries.
@@ -172,6 +173,7 @@ class LeaseQueue:
         self._claimed = self._oldest_remote = inf  # when this node, and the requests behind it, joined the queue
         self._watchers: dict[str, tuple[threading.Condition, float]] = {}  # with the end of each poll
         self.finished = -inf
+        self._utilization = Utilization()
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -180,6 +182,11 @@ class LeaseQueue:
         """Describe the transactions that are currently waiting on this node, in order. Any thread."""
         with self._mutex:
             return [str(turn) for turn in self._waiting]
+
+    def utilization(self) -> float:
+        """Return the share of the last minute for which a transaction of this node had the turn. Any thread."""
+        with self._mutex:
+            return self._utilization.share()
 
     @property
     def holder(self) -> Turn | None:
@@ -370,6 +377,7 @@ class LeaseQueue:
         if self._holder is not None:
             self._wake_watcher()
             return
+        self._utilization.set(busy=False)
         if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
         while self._index is not None and self._waiting and self._closes == inf:
@@ -379,6 +387,7 @@ class LeaseQueue:
             turn.timer.start()
             self._holder = turn
             if turn.set(self._index):
+                self._utilization.set(busy=True)
                 self._wake_watcher()
                 return
             self._holder = None  # the transaction has stopped waiting

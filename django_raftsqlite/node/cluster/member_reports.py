@@ -133,6 +133,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "lacking": (list, tuple),
     "reaches": (list, tuple),
     "transactions": (list, tuple),
+    "turns": (list, tuple),
     "verified": (dict,),
     "receiving": (dict,),
     "space": (dict,),
@@ -153,6 +154,8 @@ def _checked(message: Message) -> MemberReport:
         raise ValueError("a state must be an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
         raise ValueError("disk space must be a number of bytes")
+    if (turns := message.get("turns")) is not None and [*map(type, turns)] != [float, int, str, str]:
+        raise ValueError("turns must be a share, a count, an id and a table")
     release = message.get("release")
     if release and [type(release.get(key)) for key in ("number", "id", "finished")] != [int, str, str]:
         raise ValueError("a release must be a number and two ids")

@@ -43,7 +43,7 @@ class Transactions:
 
     def __init__(self, lease_queue: LeaseQueue, address: str = "", holders: Callable[[], Holders] = Holders) -> None:
         self._address = address
-        self._holders = holders
+        self.holders = holders
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._open: dict[str, Turn] = {}
@@ -80,13 +80,13 @@ class Transactions:
 
     def ended_holders(self) -> list[str]:
         """Return the transactions that were ended by force, and still have row locks."""
-        return sorted(filter(self._ended.__contains__, self._holders()))
+        return sorted(filter(self._ended.__contains__, self.holders()))
 
     def to_report(self) -> list[tuple[Any, ...]]:
         """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
         with self._mutex:
             turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
-        now, holders = monotonic(), self._holders()
+        now, holders = monotonic(), self.holders()
         listed = [
             (
                 turn.author.transaction,
@@ -112,7 +112,7 @@ class Transactions:
         with self._mutex:
             turn = self._open.get(name)
             how = next((how for each, how in reversed(self._over) if each == name), None)
-            if how is None and (holder := self._holders().get(name)) is not None and holder.node == self._address:
+            if how is None and (holder := self.holders().get(name)) is not None and holder.node == self._address:
                 how = STEPPED_ASIDE
             if turn is None and how is None:
                 return None

@@ -33,6 +33,7 @@ from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, Transaction
 from ..telemetry.catching_up import CatchingUp
 from ..telemetry.measures import Measures
 from .busy import Busy
+from .write_lock import turns_report, write_lock_status
 
 QUEUE_SHOWN = 20
 RECENT_SECONDS = 2.0
@@ -101,6 +102,7 @@ class Report:
         measures = self._measures.status(self._member_reports.latest.values())
         tls = self._driver.certificates
         members = [self._member(member, view) for member in view.members]
+        turns = filter(None, (report.get("turns") for report in self._member_reports.recent().values()))
         # These parts return untyped dicts.
         protocol: Any = self._protocol.status()
         locks: Any = self._applier.locks().to_builtins()
@@ -141,6 +143,7 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
+            "write_lock": write_lock_status([turns_report(self._lease_queue), *turns], self._transactions.holders()),
             "waiting": len(self._leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
@@ -255,6 +258,7 @@ class Report:
             **self._preference.progress(),
             "speaks": self._config.protocols[1],
             "turn": self._lease_queue.who(),
+            "turns": turns_report(self._lease_queue),
             "transactions": self._transactions.to_report(),
             "receiving": self._upkeep.receiving,
             "lacking": sorted(self._driver.view.awaits_copies),
