@@ -233,7 +233,7 @@ class Machine:
     @property
     def row_locks(self) -> Holders:
         """The published row locks that the running node has applied."""
-        return {} if self.replica is None else self.host._transactions._holders()
+        return {} if self.replica is None else self.host._transactions.holders()
 
     def sync_seconds(self) -> float:
         mean = max(self.slow_sync, self.simulation.scenario.sync if self.simulation.ready else 0.0)
