@@ -24,6 +24,7 @@ from django.utils.functional import cached_property
 from . import dbapi
 from .backups.model_caches import watch_model_caches
 from .client import DatabaseClient
+from .common.interruptions import is_interruption
 from .configuration import Configuration, configure
 from .configuration.following import complete
 from .consistency import AliasUsage
@@ -82,6 +83,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
+    _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
 
@@ -213,7 +215,29 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         self._changes_at_begin = self.connection.total_changes
-        super()._start_transaction_under_autocommit()  # type: ignore[misc]
+        was_open = self.connection.in_transaction
+        try:
+            super()._start_transaction_under_autocommit()  # type: ignore[misc]
+        except BaseException:
+            if not was_open:  # interrupted after BEGIN: nobody would commit the writes that follow
+                self.connection.rollback()
+            raise
+
+    def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
+        driver = self.connection
+        ends_block = autocommit and self._has_begun and not (self.autocommit or self.in_atomic_block)
+        if not (autocommit or self.in_atomic_block):
+            self._has_begun = force_begin_transaction_with_broken_autocommit
+        try:
+            if ends_block and driver is not None and driver.in_transaction:
+                # The COMMIT or ROLLBACK of atomic() was interrupted before it began. The driver would now commit.
+                self.rollback()
+            super().set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit)
+        except BaseException as error:
+            if ends_block and not self.autocommit and is_interruption(error):
+                self.rollback()
+                super().set_autocommit(autocommit)
+            raise
 
     def _uncommitted_changes(self) -> int:
         """Return the number of rows that the open ``atomic()`` block has written."""

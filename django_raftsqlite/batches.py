@@ -20,6 +20,7 @@ from django.utils.asyncio import async_unsafe
 
 from . import exceptions as driver
 from .base import driver_style
+from .common.interruptions import raise_if_interruption
 from .configuration import configure
 from .consistency import AliasUsage
 from .gateway import Fence, Gateway, Result, batches, gateway
@@ -241,6 +242,7 @@ def _run_in_test(connection: Any, asked: list[tuple[str, Any]], atomic: bool) ->
                 with transaction.atomic(using=connection.alias), connection.wrap_database_errors:
                     answers.append(batches.run(connection.connection, driver_style(*each)))
             except Exception as error:
+                raise_if_interruption(error)
                 answers.append(error)
                 if atomic:
                     transaction.set_rollback(True, using=connection.alias)

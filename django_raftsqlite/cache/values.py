@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from django.utils.encoding import force_bytes
 
+from ..common.interruptions import raise_if_interruption
 from .statements import Stored
 
 MISSING: Final = object()
@@ -49,8 +50,8 @@ class Values:
             for key in self._keys:
                 if compare_digest(signature, self._sign(key, name, pickled)):
                     return pickle.loads(pickled)  # noqa: S301 - signed by this site
-        except Exception:  # noqa: S110 - another release of the site may have pickled a class that is gone
-            pass
+        except Exception as error:  # another release of the site may have pickled a class that is gone
+            raise_if_interruption(error)
         return MISSING
 
     def _sign(self, key: bytes, name: str, pickled: bytes) -> bytes:

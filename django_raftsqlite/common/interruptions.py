@@ -1,33 +1,123 @@
 """Interruptions: exceptions that come from outside the running code, such as Ctrl-C or a task's time limit.
 
-A signal handler can raise any class at almost any point, even within SQLite's callbacks. So an ``except`` on a
-caller's thread that would drop the exception, or take it for an answer, first calls :func:`raise_if_interruption`.
+A signal handler can raise any class. CPython runs it when a function begins, a loop repeats or a call into C returns,
+even within a ``finally`` or one of SQLite's callbacks. So code on a caller's thread keeps three rules:
+
+1. An ``except`` that would drop the exception, or take it for an answer, first calls :func:`raise_if_interruption`.
+2. Before it takes or gives back what others wait for, it passes the cleanup to :func:`on_interruption`.
+3. It takes a lock by ``with``, and uses this module's :class:`Condition`.
 """
 
 from __future__ import annotations
 
 import inspect
 import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import wraps
+from operator import attrgetter
 from traceback import walk_tb
 from types import FrameType
+from typing import Any, TypeVar, cast
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+_OURS = "django_raftsqlite."
+_CORE = tuple(f"{_OURS}{layer}." for layer in ("dbapi", "node", "raft", "sqlite", "common"))
+_cleanups: ContextVar[list[Callable[[], object]] | None] = ContextVar("raftsqlite_cleanups", default=None)
+
+
+class Condition(threading.Condition):
+    """A condition whose ``with`` runs no Python code, in which an interruption would leave the lock held."""
+
+    __enter__ = property(attrgetter("_lock.__enter__"))
+    __exit__ = property(attrgetter("_lock.__exit__"))
 
 
 def is_interruption(error: BaseException) -> bool:
-    """Return whether a signal handler has raised ``error``, or its class is no Exception, like gevent's Timeout."""
-    return not isinstance(error, Exception) or any(_is_handler(frame) for frame, _ in walk_tb(error.__traceback__))
+    """Return whether ``error`` is an interruption, or has replaced one.
+
+    That is an exception from a signal handler, or one that is no Exception, like gevent's Timeout.
+    """
+    return _interruption_in(error) is not None
 
 
 def raise_if_interruption(error: BaseException) -> None:
-    """Raise ``error`` again if it is an interruption."""
-    if is_interruption(error):
-        raise error
+    """Raise the interruption, if ``error`` is one or has replaced one."""
+    if (interruption := _interruption_in(error)) is not None:
+        raise interruption
+
+
+def on_interruption(cleanup: Callable[[], object]) -> None:
+    """Call ``cleanup`` if the running :func:`interruptible` method is interrupted. It must be safe to repeat."""
+    if (cleanups := _cleanups.get()) is not None:
+        cleanups.append(cleanup)
+
+
+def interruptible(method: _Method) -> _Method:
+    """Make a method clean up after an interruption, and then raise that as it was raised.
+
+    The cleanups run newest first, and are followed by the object's ``_recover(interruption)``.
+    """
+
+    @wraps(method)
+    def guarded(self: Any, *arguments: Any) -> Any:
+        outer = _cleanups.get()
+        cleanups: list[Callable[[], object]] = []
+        try:
+            _cleanups.set(cleanups)
+            return method(self, *arguments)
+        except BaseException as error:
+            if (interruption := _interruption_in(error)) is None:
+                raise
+            clear_frames(error)
+        finally:
+            _cleanups.set(outer)
+        while cleanups:
+            cleanups.pop()()
+        self._recover(interruption)
+        raise interruption
+
+    return cast("_Method", guarded)
+
+
+def clear_frames(error: BaseException) -> None:
+    """Drop the variables of our finished frames, so that a kept traceback holds no cursor, socket or generator."""
+    for each in _chain(error):
+        for frame, _ in walk_tb(each.__traceback__):
+            if _module(frame).startswith(_OURS) or _module(frame) in sys.stdlib_module_names:
+                with suppress(RuntimeError):  # it is still running
+                    frame.clear()
+                    _ = frame.f_locals  # before Python 3.13, a copy of the variables stays until the next access
+
+
+def _interruption_in(error: BaseException) -> BaseException | None:
+    for each in _chain(error):
+        if not isinstance(each, Exception | GeneratorExit):
+            return each
+        if any(_is_handler(frame) for frame, _ in walk_tb(each.__traceback__)):
+            return each
+    return None
+
+
+def _chain(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception, and those that it has replaced before they could leave the lower layers."""
+    yield error
+    earlier = error.__context__
+    if earlier is not None and earlier.__traceback__ is not None:
+        last = earlier.__traceback__.tb_frame
+        if _module(last).startswith(_CORE) or last.f_code.co_filename.endswith(".c"):  # APSW adds frames of its own
+            yield from _chain(earlier)
 
 
 def _is_handler(frame: FrameType) -> bool:
     """Return whether a frame was called as Python calls a signal handler: with the frame that it interrupts."""
     code = frame.f_code
     has_rest = bool(code.co_flags & inspect.CO_VARARGS)
-    if frame.f_back is None or (code.co_argcount < 2 and not has_rest) or _is_ours(frame):
+    if frame.f_back is None or (code.co_argcount < 2 and not has_rest) or _module(frame).startswith(_CORE):
         return False
     variables = frame.f_locals
     for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_rest]:
@@ -39,5 +129,5 @@ def _is_handler(frame: FrameType) -> bool:
     return False
 
 
-def _is_ours(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).startswith("django_raftsqlite.")
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))

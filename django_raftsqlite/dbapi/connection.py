@@ -118,15 +118,13 @@ class Connection:
         """Commit the open transaction, if there is one."""
         self.check()
         with self.lock:
-            if self._executor.transaction is not None:
-                self._executor.finish(self._executor.transaction.commit)
+            self._executor.commit()
 
     def rollback(self) -> None:
         """Roll back the open transaction, if there is one. This never fails on a usable connection."""
         self.check()
         with self.lock:
-            if self._executor.transaction is not None:
-                self._executor.finish(self._executor.transaction.rollback)
+            self._executor.rollback()
 
     def close(self) -> None:
         """Roll back, and release the readers and the write lease. The connection cannot be used again."""

@@ -145,7 +145,7 @@ class CooperativeTransaction(Transaction):
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self.step_aside, at_once=self._steps_aside_soon)
+        watcher.watch(self._id, self._step_aside_if_idle, at_once=self._steps_aside_soon)
         author = super()._author()
         author = author._replace(
             watcher=watcher.id,
@@ -242,21 +242,23 @@ class CooperativeTransaction(Transaction):
 
     # ---- a pause
 
+    def _step_aside_if_idle(self) -> None:
+        if self._readers.lock.acquire(blocking=False):
+            try:
+                self.step_aside()
+            finally:
+                self._readers.lock.release()
+
     def step_aside(self, at_least: Urgency = Urgency.NONE) -> None:
-        """Release the turn if the host wants that, unless another thread is running a statement.
+        """Release the turn if the host wants that.
 
         Errors are suppressed here. If one has harmed the transaction, the rebase at the next statement fails.
         """
-        lock = self._readers.lock
-        if not lock.acquire(blocking=False):
-            return
-        try:
+        with self._readers.lock:
             session = self.session
             if session is not None and self.state is State.HAS_TURN:
                 with suppress(Error, LeaseLost, apsw.Error):
                     self._step_aside(session, max(session.step_aside(), at_least))
-        finally:
-            lock.release()
 
     def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
         if urgency is Urgency.NONE:

@@ -14,7 +14,7 @@ from .types import Description, plan
 if TYPE_CHECKING:
     from .connection import Connection
     from .counting import Inserted
-    from .reading import Stream
+    from .reading import Answer, Stream
 
 
 class Cursor:
@@ -60,19 +60,26 @@ class Cursor:
         with connection.lock:
             self._reset()
             answer = connection.run_chunked(sql, parameters) if self._chunked else connection.run(sql, parameters)
-            self.description, convert = plan(answer.columns)
-            self.rowcount = answer.rowcount
-            if answer.inserted is not None:
-                self._inserted = answer.inserted
-            self._stream = stream = answer.stream
-            if stream is None and convert is None:
-                self._rows = iter(answer.rows)
-            else:
-                batches: Iterable[Any] = (answer.rows,) if stream is None else stream
-                self._rows = chain.from_iterable(batches if convert is None else map(convert, batches))
-            if self.row_factory is not None:
-                self._rows = map(partial(self.row_factory, self), self._rows)
+            self._stream = answer.stream
+            try:
+                self._present(answer)
+            except BaseException:
+                self._reset()
+                raise
         return self
+
+    def _present(self, answer: Answer) -> None:
+        self.description, convert = plan(answer.columns)
+        self.rowcount = answer.rowcount
+        if answer.inserted is not None:
+            self._inserted = answer.inserted
+        if answer.stream is None and convert is None:
+            self._rows = iter(answer.rows)
+        else:
+            batches: Iterable[Any] = (answer.rows,) if answer.stream is None else answer.stream
+            self._rows = chain.from_iterable(batches if convert is None else map(convert, batches))
+        if self.row_factory is not None:
+            self._rows = map(partial(self.row_factory, self), self._rows)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Cursor:
         """Run an INSERT, UPDATE, DELETE or REPLACE once for each item of ``parameters``.

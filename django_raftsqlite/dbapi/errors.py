@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import apsw
 
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import (
     DatabaseError,
     DataError,
@@ -104,6 +105,7 @@ def from_reader(error: Exception) -> Exception:
     As in :mod:`sqlite3`, an OverflowError or UnicodeEncodeError from binding a parameter is returned unchanged. If a
     user-defined SQL function raised one of these, the error is converted like any other failure of that function.
     """
+    raise_if_interruption(error)
     if isinstance(error, Error | MemoryError | RecursionError):
         return error
     converted = convert_error(error)

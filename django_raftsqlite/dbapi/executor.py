@@ -12,6 +12,7 @@ from typing import Any
 import apsw
 
 from ..common.clock import monotonic
+from ..common.interruptions import interruptible, on_interruption, raise_if_interruption
 from ..common.priority import ReadThrottle
 from ..common.protocols import COUNTS_SINCE, ROW_LOCKS_SINCE
 from ..exceptions import (
@@ -126,6 +127,24 @@ class Executor:
         if isinstance(error, CommitOutcomeUnknown) or not isinstance(error, Error):
             self._committed()
 
+    def _recover(self, interruption: BaseException) -> None:
+        if self.transaction is not None:
+            self.finish(partial(self.transaction.interrupted, interruption))
+        self._readers.recover()
+
+    @interruptible
+    def commit(self) -> None:
+        """Commit the open transaction, if there is one."""
+        if self.transaction is not None:
+            self.finish(self.transaction.commit)
+
+    @interruptible
+    def rollback(self) -> None:
+        """Roll back the open transaction, if there is one."""
+        if self.transaction is not None:
+            self.finish(self.transaction.rollback)
+
+    @interruptible
     def run(self, sql: str, parameters: Any) -> Answer:
         """Run one statement."""
         if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
@@ -134,6 +153,7 @@ class Executor:
         try:
             classified = classify(home.connection, sql)
         except Exception as error:
+            raise_if_interruption(error)
             classified = self._classified_after(error, sql)
         if self.trace is not None:
             self.trace(sql)
@@ -203,8 +223,8 @@ class Executor:
                 and schema.is_direct(sql, classified, parameters)
             ):
                 return Statement(sql, bind(reader, sql, parameters), *moment())
-        except Exception:  # noqa: S110 - the error is raised when the caller runs the statement alone
-            pass
+        except Exception as error:  # any other is raised when the caller runs the statement alone
+            raise_if_interruption(error)
         return None
 
     # ---- statements by kind
@@ -591,7 +611,9 @@ class Executor:
         policy = POLICIES[mode]
         kind = CooperativeTransaction if policy.checks_reads else ReadCommittedTransaction
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        return kind(self._node, self._readers, deadline, policy=policy, **options)
+        transaction = kind(self._node, self._readers, deadline, policy=policy, **options)
+        on_interruption(transaction.rollback)  # the caller never learns of a transaction that its statement began
+        return transaction
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""

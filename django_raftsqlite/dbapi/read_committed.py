@@ -12,6 +12,7 @@ from typing import Any
 import apsw
 
 from ..common.clock import monotonic
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import Error
 from ..node.api import Author, LeaseLost, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
@@ -78,7 +79,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
         """Return whether, by SQLite's own account, a SELECT reads nothing that the transaction has changed."""
         try:
             return self._changed is not None and is_unaffected(reader, sql, parameters, self._changed)
-        except Exception:
+        except Exception as error:
+            raise_if_interruption(error)
             return False  # scratch reports the statement's error
 
     def still_has_locks(self, reader: apsw.Connection) -> bool:

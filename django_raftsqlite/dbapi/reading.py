@@ -15,10 +15,12 @@ from typing import Any, Protocol, TypeVar
 import apsw
 
 from ..common.clock import monotonic
+from ..common.interruptions import interruptible, raise_if_interruption
 from ..exceptions import OperationalError
 from ..sqlite import forking
 from ..sqlite.determinism import clock
 from ..sqlite.determinism.connections import Connection, Snapshot
+from ..sqlite.determinism.vfs import raise_dropped
 from ..sqlite.entry import Row
 from ..sqlite.file.page_cache import PageCache
 from ..sqlite.file.readers import ReaderPool
@@ -140,6 +142,8 @@ class Owner(Protocol):
 
     def finished(self, reader: Reader) -> None: ...
 
+    def recover(self) -> None: ...
+
 
 class Stream:
     """A SELECT that still had unread rows when execute() returned.
@@ -148,6 +152,9 @@ class Stream:
     statement can still be stepped. The unread rows are first in ``_waiting``, and then either in the statement or,
     after :meth:`drain`, in a spool. ``failure`` is raised after the preceding rows have been fetched, as in sqlite3.
     """
+
+    _raw: apsw.Cursor | None = None
+    _spool: Spool | None = None
 
     def __init__(
         self,
@@ -160,12 +167,11 @@ class Stream:
         failure: Exception | None,
     ) -> None:
         self.reader = reader
-        self._raw: apsw.Cursor | None = raw
+        self._raw = raw
         self._waiting = first
         self._owner = owner
         self._read = read
         self._failure = failure
-        self._spool: Spool | None = None
         reader.open += 1
         owner.began(self)
         if failure is not None:
@@ -176,6 +182,12 @@ class Stream:
         while rows := self._take():
             yield rows
 
+    def _recover(self, _interruption: BaseException) -> None:
+        with self._owner.lock:
+            self.close()  # rows may have been lost
+            self._owner.recover()
+
+    @interruptible
     def _take(self) -> list[Row]:
         with self._owner.lock:
             rows, self._waiting = self._waiting, []
@@ -200,13 +212,10 @@ class Stream:
             self._failure = from_reader(error)
             if read is not None:
                 read.failed(error)
-        except BaseException:
-            # After an interruption, rows may have been lost, so the stream must not continue.
-            self._end()
-            raise
         finally:
             if read is not None:
                 read.generator = clock.leave()
+            raise_dropped()
         if read is not None:
             read.add(rows)
         if len(rows) < count:
@@ -232,6 +241,7 @@ class Stream:
                 count = max(1, min(EAGER, 2 * count, count * _BATCH_BYTES // size))
         except OperationalError as error:
             self._fail(error)
+            raise_if_interruption(error)
         except BaseException as error:
             self._fail(operational(f"the SELECT was ended by {error!r} while its unread rows were being set aside"))
             raise
@@ -324,14 +334,10 @@ def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read |
             raw.close(True)
             reader.ended()
             raise failure from error
-    except BaseException:
-        # After an interruption, close the statement. Otherwise a kept traceback would hold the reader's snapshot.
-        raw.close(True)
-        reader.ended()
-        raise
     finally:
         if read is not None:
             read.generator = clock.leave()
+        raise_dropped()
     complete = len(rows) < EAGER and failure is None
     if read is not None:
         read.complete = complete
@@ -475,6 +481,18 @@ class Readers:
         """Move the remaining rows of all half-read SELECTs to spools, so that no SELECT holds a snapshot."""
         for stream in list(self._streams):
             stream.drain()
+
+    def recover(self) -> None:
+        """Count the current reader's open reads anew after an interruption, and end a snapshot that none needs."""
+        clock.leave()
+        if (reader := self.home) is None:
+            return
+        transaction = None if self._holder is None else self._holder()
+        is_held = transaction is not None and transaction.reader is reader
+        if reader.connection.in_transaction and not is_held:
+            reader.connection.execute("ROLLBACK")
+        reader.open = is_held + sum(each.has_reader and each.reader is reader for each in list(self._streams))
+        reader.ended()
 
     def holds(self, transaction: Holder | None) -> None:
         """Record the transaction that has opened a snapshot, or None when the snapshot is closed."""

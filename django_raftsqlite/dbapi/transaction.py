@@ -30,6 +30,7 @@ from typing import NamedTuple
 import apsw
 
 from ..common.clock import monotonic
+from ..common.interruptions import on_interruption
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, StepsAside, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
@@ -473,6 +474,7 @@ class Transaction(ABC):
         If that fails for any reason, the transaction is rolled back and accepts only ROLLBACK.
         """
         assert self.session is not None
+        on_interruption(self.session.rollback)
         session, self.session, began = self.session, None, monotonic()
         try:
             self.session = self._run_again(session, self.deadline.for_turn(), cause)
@@ -552,8 +554,7 @@ class Transaction(ABC):
             except (Moved, LeaseLost, HostLost) as error:
                 self._rebase(error)
             except BaseException as error:
-                # After an interruption (KeyboardInterrupt, a timeout's signal), the statement may or may not have
-                # run. COMMIT could then send other writes than the application saw.
+                # The statement may or may not have run.
                 self._lose(error)
                 raise
 
@@ -676,6 +677,16 @@ class Transaction(ABC):
         """Run ROLLBACK, which always succeeds."""
         self._end(undo=True)
 
+    def interrupted(self, interruption: BaseException) -> None:
+        """Roll back after an interruption, unless the transaction has only read from this node's file.
+
+        The statement may or may not have run and been recorded. COMMIT could then send other writes than were seen.
+        """
+        had_turn = self.session or self._ended_session or self.seen
+        may_lack_base = self.reader is not None and (self.base is None or self._snapshot_lost is not None)
+        if not self.over and (had_turn or may_lack_base or self.lost is not None):
+            self._lose(interruption if self.lost is None else self.lost)
+
     def _lose(self, error: BaseException) -> None:
         self._note_conflict(error)
         self.lost = error
@@ -686,6 +697,7 @@ class Transaction(ABC):
             self._node.note("conflicts")
 
     def _end(self, *, undo: bool = False) -> None:
+        on_interruption(self.rollback)
         self.over = True
         try:
             self._leave(undo=undo)

@@ -17,6 +17,7 @@ from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol
 
 from ..common.clock import monotonic
+from ..common.interruptions import Condition, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi import reading
 from ..dbapi.connection import Connection
@@ -120,7 +121,7 @@ class Sender:
         self.node = node
         self._ordered = node.ordered()
         self._timeout = timeout
-        self._changed = threading.Condition()
+        self._changed = Condition()
         self._waiting: deque[Batch] = deque()
         self._bytes = 0
         self._at_work: list[Batch] = []
@@ -189,7 +190,8 @@ class Sender:
         answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
         try:
             return answers.result(seconds + GRACE_SECONDS)
-        except TimeoutError:
+        except TimeoutError as error:
+            raise_if_interruption(error)
             if answers.cancel():
                 raise _too_late() from None
             raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed") from None
@@ -394,6 +396,7 @@ def _run_each(connection: Connection, batch: Batch) -> list[Answer]:
                 raise
             answers.append(error)
         except Exception as error:
+            raise_if_interruption(error)
             answers.append(error)
     return answers
 
@@ -413,6 +416,7 @@ def _run_all(connection: Connection, batch: Batch) -> list[Answer]:
     except (TransactionConflict, WriteAborted, LockLost, *OUTAGES):  # These concern the whole batch.
         raise
     except Exception as error:
+        raise_if_interruption(error)
         # COMMIT finds a deferred foreign key violation after all statements ran. The error replaces the last result.
         return [*map(_result, answers[: len(batch.statements) - 1]), error]
     return [*map(_result, answers)]

@@ -16,6 +16,7 @@ import apsw
 
 from ..common import files
 from ..common.clock import monotonic
+from ..common.interruptions import raise_if_interruption
 from ..common.shortages import outlives_shortages
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
@@ -237,6 +238,7 @@ class Backends:
                         return self._host(lock)
                 return self._attach()
             except (OSError, HostLost) as error:
+                raise_if_interruption(error)
                 if isinstance(error, PermissionError) and ownership.find_closed(self.config.name) is not None:
                     raise OperationalError(str(error)) from error  # waiting would not help
                 problem = str(error)

@@ -6,10 +6,12 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
 from ..common.clock import boottime, monotonic
+from ..common.interruptions import is_interruption, on_interruption
 from ..common.protocols import CLAIM_BACKUP_SINCE, LOCKS_SINCE, RESTORE_SINCE, VERIFY_SINCE
 from ..exceptions import Error, HostLost, NotSupportedError, OperationalError, Unavailable
 from ..raft.config import RaftView
@@ -62,6 +64,7 @@ ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is ab
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
 LAST_TURN_SECONDS = 0.1  # how long a transaction may keep its turn when the host is about to exit
 LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
+INTERRUPTED_COMMIT_SECONDS = 0.5  # how long an interruption waits for a COMMIT, on which others may have built
 STUCK_READ_SECONDS = 1.0  # how long a current read on a stuck node waits to learn that no member is ahead
 RETRY_SECONDS = 0.05
 STOPPED = -1
@@ -215,6 +218,7 @@ class Calls:
         def left() -> float:
             return min(self._left_for(attempt) if attempt.sent else unsent(), latest - monotonic())
 
+        on_interruption(partial(self._requests.forget, attempt))
         self._requests.add(attempt)
         try:
             if not request.sent:
@@ -222,6 +226,11 @@ class Calls:
             self._require_disk_space(request)
             send()
             settlement = attempt.wait(left)
+        except BaseException as error:
+            if request.lease is not None and is_interruption(error):
+                self._group_commit.flush()
+                attempt.comes_within(INTERRUPTED_COMMIT_SECONDS)
+            raise
         finally:
             attempt.give_up()
             self._requests.forget(attempt)
@@ -285,6 +294,7 @@ class Calls:
         turn.who = f"node {self.config.address}, {turn.who}"
         left = self._serving.countdown(timeout)
         began = monotonic()
+        on_interruption(partial(self.abandon, turn, ROLLED_BACK))
         try:
             self._transactions.begin(turn)
             self._serving.require_leader(NOT_GRANTED, timeout)
@@ -298,14 +308,17 @@ class Calls:
                 self._lane, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
             )
         except Behind:
-            self._lease_queue.leave(turn)
-            self._transactions.over(turn, ROLLED_BACK)
+            self.abandon(turn, ROLLED_BACK)
             raise self._unavailable(f"this node has not applied the newest writes within {timeout:g} s") from None
         except BaseException:
-            self._lane.leave(turn)
-            self._lease_queue.leave(turn)  # the turn may still be queued, if a signal interrupted the wait
-            self._transactions.over(turn, ROLLED_BACK)
+            self.abandon(turn, ROLLED_BACK)
             raise
+
+    def abandon(self, turn: Turn, how: str) -> None:
+        """End a turn, whether it is queued, held or already over. ``how`` is its outcome, in words."""
+        self._lane.leave(turn)
+        self._lease_queue.leave(turn)
+        self._transactions.over(turn, how)
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         return self._lease_queue.next_to_step_aside(watcher, timeout)

@@ -10,8 +10,10 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from ..common.clock import monotonic
+from ..common.interruptions import on_interruption
 from ..common.protocols import LOCKS_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
@@ -126,6 +128,7 @@ class Origin:
             low_water = next(iter(self._open), sequence)
             self._used = monotonic()
             request = Request(RequestId(self.id, sequence), b"", solo=solo, lease=lease)
+            on_interruption(partial(self.forget, request))
             self._open[sequence] = request
         try:
             fill(request, low_water)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from ..common.interruptions import Condition
 from ..common.shortages import outlives_shortages, start_thread
 
 if TYPE_CHECKING:
@@ -22,36 +23,39 @@ class Latch(Generic[T]):
     Once :meth:`wait` has timed out, :meth:`set` fails, so the setter always knows whether the waiter got the value.
     """
 
-    __slots__ = ("_first", "_value", "_wake")
+    __slots__ = ("_decided", "_mutex", "_value", "_wake")
 
     def __init__(self) -> None:
         self._value: T | None = None
-        self._first = threading.Lock()
+        self._decided = False
+        self._mutex = threading.Lock()
         self._wake = threading.Lock()
         self._wake.acquire()
 
     def set(self, value: T) -> bool:
         """Set the value. Return False if the latch is already set or the waiter has given up."""
-        if not self._first.acquire(blocking=False):
-            return False
-        self._value = value
-        self._wake.release()
+        with self._mutex:
+            if self._decided:
+                return False
+            self._decided, self._value = True, value
+            self._wake.release()
         return True
 
     def give_up(self) -> None:
         """Record that the waiter has given up. Does nothing if the latch is already set."""
-        self._first.acquire(blocking=False)
+        with self._mutex:
+            self._decided = True
 
     def reset(self) -> None:
         """Make the latch usable again. Only the waiter may call this, after a wait that returned a value."""
         assert self._value is not None
         self._value = None
-        self._first.release()
+        self._decided = False
 
     @property
     def decided(self) -> bool:
         """Whether the latch is set, or the waiter has given up."""
-        return self._first.locked()
+        return self._decided
 
     def comes_within(self, seconds: float) -> bool:
         """Wait up to ``seconds``, and return whether the latch is set or the waiter has given up.
@@ -74,9 +78,8 @@ class Latch(Generic[T]):
                 return self._value
             if isinstance(left, float | int) or (seconds := left()) <= 0:
                 break
-        if self._first.acquire(blocking=False):
-            return None
-        self._wake.acquire()  # another thread is between the two lines of set()
+        self.give_up()
+        self._wake.acquire(blocking=False)  # the value may have come just now
         return self._value
 
 
@@ -110,7 +113,7 @@ class Applied:
         self._index = index
         self._waiters = 0
         self.changed: Callable[[], object] = lambda: None
-        self._changed = threading.Condition()
+        self._changed = Condition()
 
     @property
     def index(self) -> int:

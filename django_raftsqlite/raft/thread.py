@@ -16,6 +16,7 @@ from concurrent.futures import Future
 from typing import Any, Protocol
 
 from ..common.clock import monotonic
+from ..common.interruptions import is_interruption
 from ..common.priority import PRIORITY
 from ..common.shortages import outlives_shortages, start_thread
 
@@ -252,10 +253,14 @@ class LoopThread:
             self._awake = True
             try:
                 loop.call_soon_threadsafe(self._drain)
-            except RuntimeError:  # The loop has just been closed.
-                return False
             except MemoryError:  # The call is queued, and runs with the next event.
                 self._awake = False
+            except BaseException as error:
+                if isinstance(error, RuntimeError) and not is_interruption(error):  # The loop has just been closed.
+                    return False
+                self._awake = False
+                self._wake(loop)  # Other threads may have relied on the flag.
+                raise
         return True
 
 

@@ -8,6 +8,7 @@ from types import TracebackType
 
 import apsw
 
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import DataError, Error, NotSupportedError, ProgrammingError
 from .free_space import described
 
@@ -99,9 +100,14 @@ because the rest may quote user input, such as a search text or a JSON path.
 def convert_error(exc: BaseException) -> StatementError:
     """Convert an exception that APSW raised while running a statement into a StatementError.
 
-    MemoryError and exceptions outside the Exception hierarchy, such as KeyboardInterrupt, are not results of the
-    statement and are raised again.
+    MemoryError and interruptions are not results of the statement, and are raised again.
     """
+    raise_if_interruption(exc)
+    return replayed_error(exc)
+
+
+def replayed_error(exc: BaseException) -> StatementError:
+    """Convert an exception as :func:`convert_error` does, on a thread that no caller can interrupt."""
     if isinstance(exc, StatementError):
         return exc
     if isinstance(exc, MemoryError) or not isinstance(exc, Exception):

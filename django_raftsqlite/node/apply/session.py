@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
+from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
@@ -96,6 +98,8 @@ class LocalSession:
     def commit(self, request: Request, *, timeout: float) -> Outcome:
         if not self._sealed:
             self._check_foreign_keys()
+        on_interruption(partial(self._calls.abandon, self._turn, UNKNOWN))
+        on_interruption(partial(self._lane.forget, request.id))
         with self._lease_queue.committing(self._turn):
             if self._sealed:
                 request.seen = self._seen
@@ -122,6 +126,7 @@ class LocalSession:
 
     def rollback(self) -> None:
         if not self._over:
+            on_interruption(partial(self._calls.abandon, self._turn, ROLLED_BACK))
             self._over = True
             self._lane.leave(self._turn)
             self._finish()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 import apsw
 
+from ...common.interruptions import is_interruption, on_interruption
 from ...sqlite.entry import (
     Base,
     Outcome,
@@ -76,7 +77,7 @@ class ScratchLane:
 
     def __init__(self, scratch: Scratch) -> None:
         self._scratch = scratch
-        self._mutex = threading.Lock()
+        self._mutex = threading.RLock()  # which knows its owner, also after an interruption
         self._settled = threading.Condition(self._mutex)
         self._turn: Turn | None = None
         self._applying = False
@@ -201,8 +202,8 @@ class ScratchLane:
             return  # only this thread can put the turn on scratch, and other threads may hold the mutex for long
         with self._mutex:
             if self._turn is turn:
-                self._turn = None
                 self._scratch.undo()
+                self._turn = None
 
     def seen(self, turn: Turn) -> SeenChanges | None:
         """Return a digest of the changes that the transaction has made on scratch, or None if none is available.
@@ -223,12 +224,12 @@ class ScratchLane:
             request.seen = self._scratch.seen()
             alone = request.solo or self._scratch.changed_schema or turn.timer.worked > MAX_WORK_SECONDS
             alone = alone or len(request.payload) > MAX_PENDING_BYTES
-            self._turn = None
             if alone:
                 self._scratch.rollback()
             else:
                 self._scratch.keep()
             self._committing.append(Committing(request.id, request.payload, alone))
+            self._turn = None
 
     def commits_alone(self, turn: Turn, request: Request) -> None:
         """Record that a COMMIT is about to be sent for a transaction that was already rolled back on scratch.
@@ -247,9 +248,9 @@ class ScratchLane:
         """
         if any(committing.request == request for committing in self._committing):
             with self._preempting():
+                self._settled.notify_all()  # also wakes a transaction that was interrupted needlessly
                 if any(committing.request == request for committing in self._committing):
                     self._committing = []
-                self._settled.notify_all()  # also wakes a transaction that was interrupted needlessly
 
     def interrupt(self, turn: Turn) -> None:
         """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
@@ -313,6 +314,7 @@ class ScratchLane:
     @contextmanager
     def _preempting(self) -> Iterator[None]:
         """Hold the mutex with scratch rolled back, interrupting any statement that is running on scratch."""
+        on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             turn = self._turn
             if turn is not None and turn.timer.busy:
@@ -338,6 +340,7 @@ class ScratchLane:
 
     @contextmanager
     def _mutex_in_time(self, turn: Turn, left: Callable[[], float]) -> Iterator[None]:
+        on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=POLL_SECONDS):
             self._check_lease(turn)
             if left() <= 0:
@@ -347,16 +350,20 @@ class ScratchLane:
         finally:
             self._mutex.release()
 
+    def _unlock(self) -> None:
+        with suppress(RuntimeError):  # this thread does not hold it
+            self._mutex.release()
+
     # Under the mutex --------------------------------------------------------------------------------------
 
     def _stack_unless_interrupted(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
         # The interrupting thread is waiting for the mutex, gets the mutex next, and notifies _settled when done.
         try:
             return self._stack(turn, pragmas)
-        except apsw.InterruptError:
-            return None
-        except NodeFault as fault:
-            if isinstance(fault.__cause__, apsw.InterruptError):
+        except BaseException as error:
+            if is_interruption(error):
+                self._scratch.recover(error)
+            elif isinstance(error.__cause__ if isinstance(error, NodeFault) else error, apsw.InterruptError):
                 return None
             raise
 
@@ -454,6 +461,10 @@ class _Working:
 
     def __exit__(self, *exc_info: object) -> None:
         self._turn.timer.end_work(replayed=self.replayed, movable=self._movable)
+        if isinstance(exc_info[1], BaseException) and is_interruption(exc_info[1]):
+            self._turn.moved = True
+            self._lane._scratch.recover(exc_info[1])
+            return
         if isinstance(exc_info[1], Blocked):
             raise RowLocked(*exc_info[1].args) from None
         if isinstance(exc_info[1], apsw.InterruptError):

@@ -12,6 +12,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
 from ...common.clock import monotonic
+from ...common.interruptions import is_interruption, on_interruption, raise_if_interruption
 from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, start_thread
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
@@ -117,10 +118,14 @@ class AttachedNode:
         try:
             message = ["begin", dict(pragmas), reason, timeout, nowait, allowance, author]
             base, claim = self._converse(sock, message, timeout)
-        except BaseException:
+            session = AttachedSession(self, sock, Base(*base), claim)
+            on_interruption(session._disconnect)
+        except BaseException as error:
+            if is_interruption(error):
+                sock.close()  # The host may have begun the session.
             self._return_socket(sock)
             raise
-        return AttachedSession(self, sock, Base(*base), claim)
+        return session
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
         done: str = self._call(["members", verb, address, learner, timeout], timeout)
@@ -256,6 +261,7 @@ class AttachedNode:
             self._return_socket(other)
 
     def _gone(self, error: Exception) -> HostLost:
+        raise_if_interruption(error)
         self.lost = True
         process = f" (process {self.host_pid})" if self.host_pid else ""
         problem = "does not answer" if isinstance(error, TimeoutError) else "has ended"
@@ -345,7 +351,9 @@ class AttachedSession:
         before, request.sent = request.sent, True
         try:
             error, outcome = self._converse(message, timeout)
-        except BaseException:
+        except BaseException as failure:
+            if is_interruption(failure):
+                self._disconnect()
             self._in_transaction = False
             self._release()
             raise
@@ -358,14 +366,21 @@ class AttachedSession:
 
     def rollback(self) -> None:
         if self._socket is not None:
-            with contextlib.suppress(OperationalError):
-                self._converse(["rollback"], self._node.config.timeout)
+            on_interruption(self._disconnect)
+            if self._socket.fileno() >= 0:
+                with contextlib.suppress(OperationalError):
+                    self._converse(["rollback"], self._node.config.timeout)
             self._release()
 
     def _converse(self, message: list[Any], timeout: float | None) -> Any:
         if self._socket is None:
             raise LeaseLost("the transaction is over")
         return self._node._converse(self._socket, message, timeout)
+
+    def _disconnect(self) -> None:
+        """Close the socket, upon which the host rolls the session back if it still has it."""
+        if self._socket is not None:
+            self._socket.close()
 
     def _release(self) -> None:
         sock, self._socket = self._socket, None

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from ...common import files
 from ...common.clock import boottime
+from ...common.interruptions import raise_if_interruption
 from ...raft.engine.holders import CLOCK_MARGIN
 from ...raft.member.leases import LEASE_MS
 from ..threads import Applied
@@ -191,7 +192,8 @@ class PageReader:
         now = boottime()
         try:
             self._trusted = _Trusted(_map(self._folder), key, ahead, now)
-        except OSError:  # The next read asks the host, and tries again.
+        except OSError as error:  # The next read asks the host, and tries again.
+            raise_if_interruption(error)
             return False
         return True
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from ... import exceptions
 from ...common.clock import monotonic
+from ...common.interruptions import raise_if_interruption
 from ...sqlite.entry import (
     Footprint,
     ItemKind,
@@ -195,6 +196,7 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECOND
     except TimeoutError:
         raise
     except OSError as error:
+        raise_if_interruption(error)
         raise Closed(str(error)) from error
 
 

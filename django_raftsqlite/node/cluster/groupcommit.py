@@ -95,5 +95,5 @@ class GroupCommit:
 
     def _leave(self) -> None:
         if self._held:
-            held, self._held = self._held, []
-            self._driver.leave(self._leader_client.submit, *held)
+            self._driver.leave(self._leader_client.submit, *self._held)
+            self._held = []  # after an interruption, a COMMIT is rather sent twice than never

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...common import files
+from ...common.interruptions import raise_if_interruption
 from ...raft.driver import RaftDriver
 from ..api import NodeConfig
 from ..integrity.note import boot
@@ -54,7 +55,8 @@ def read(folder: Path) -> Reading | None:
     """Return the content of the clock file in ``folder``, or None if the file is missing or invalid."""
     try:
         reading = Reading(**json.loads((folder / NAME).read_text()))
-    except (OSError, ValueError, TypeError):
+    except (OSError, ValueError, TypeError) as error:
+        raise_if_interruption(error)
         return None
     return reading if all(map(is_log_time, (reading.time, reading.uptime, reading.ceiling))) else None
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...common.interpreter import interpreter
+from ...common.interruptions import raise_if_interruption
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0
@@ -58,7 +59,8 @@ def limited(search: Search, limit: float) -> Search:
             return search(pattern, text)
         try:
             process = _take()
-        except OSError:
+        except OSError as error:
+            raise_if_interruption(error)
             if limit < APPLY_TIMEOUT_SECONDS:
                 raise
             return search(pattern, text)  # the write passed a trial before the commit
@@ -131,7 +133,8 @@ def _price(pattern: str) -> PatternCost:
         price = _sum(items)
     except re.error:
         return PatternCost(0.0)  # the search will raise the error
-    except Exception:
+    except Exception as error:
+        raise_if_interruption(error)
         return PatternCost(inf)  # the pattern is nested too deeply, or Python's parser has changed
     anchored = items and str(items[0][1]).startswith("AT_BEGINNING") and not parsed.state.flags & re.MULTILINE
     return price if anchored else price._replace(loops=price.loops + 1)  # the search starts at every position

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import logging
+import sys
+import threading
 
 import apsw
 
@@ -94,6 +96,25 @@ def _report_time(_vfs: int | None, result: ctypes._Pointer[ctypes.c_int64]) -> i
 
 
 _current_time = _CurrentTime(_report_time)
+_dropped: dict[int, BaseException] = {}  # by thread
+
+
+def _keep_dropped(unraisable: sys.UnraisableHookArgs) -> None:
+    """Keep an exception of the clock's callback, which ctypes drops. No ``try`` covers the start of a function."""
+    traceback, error = unraisable.exc_traceback, unraisable.exc_value
+    if error is not None and traceback is not None and traceback.tb_frame.f_code is _report_time.__code__:
+        _dropped[threading.get_ident()] = error
+    else:
+        _earlier_hook(unraisable)
+
+
+_earlier_hook, sys.unraisablehook = sys.unraisablehook, _keep_dropped
+
+
+def raise_dropped() -> None:
+    """Raise the interruption, if one came while this thread's statement read the clock. It then got no time."""
+    if _dropped and (error := _dropped.pop(threading.get_ident(), None)) is not None:
+        raise error
 
 
 def _in_c() -> bool:

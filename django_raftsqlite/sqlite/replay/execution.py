@@ -12,8 +12,9 @@ import apsw
 
 from ..determinism import clock
 from ..determinism.connections import Connection
+from ..determinism.vfs import raise_dropped
 from ..entry import Column, Parameters, Result, Row, Statement, new_packer
-from ..errors import MISSING, MISSING_COLLATION, StatementError, convert_error
+from ..errors import MISSING, MISSING_COLLATION, StatementError, replayed_error
 from ..tables import forget_own_statistics
 from ..text import MAX_CACHED_LENGTH, QUERIES, traits
 
@@ -95,6 +96,7 @@ def run(connection: Connection, statement: Statement) -> Result:
         clock.leave()
         if statement.counts is not None:
             connection.counters.end_statement()
+        raise_dropped()
     if kind.verb == "ANALYZE":
         with connection.counters.uncounted():
             forget_own_statistics(connection)
@@ -143,7 +145,7 @@ def result_of(exc: BaseException, *, tried: bool = True) -> StatementError | Non
     """
     if isinstance(exc, _MACHINE) or not isinstance(exc, Exception):
         return None
-    error = convert_error(exc)
+    error = replayed_error(exc)
     if error.kind == "function":
         return error
     if error.kind != "sqlite":

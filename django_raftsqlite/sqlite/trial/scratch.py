@@ -10,6 +10,7 @@ from typing import Any
 import apsw
 
 from ...common.disks import free_bytes
+from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
 from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from .. import service_tables
 from ..determinism.connections import Connection, open_writer
@@ -274,16 +275,36 @@ class Scratch:
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """Roll back all trials, free their WAL space, and discard statistics from their ANALYZE. Never raises."""
+        """Roll back all trials, free their WAL space, and discard statistics from their ANALYZE. Never fails."""
+        try:
+            self._rollback()
+        except BaseException as error:
+            if is_interruption(error):
+                self.recover(error)
+            raise
+
+    def recover(self, interruption: BaseException) -> None:
+        """Roll back all trials, and replace the connection, which may have been left with hooks or cursors."""
+        clear_frames(interruption)
+        interrupted = self._connection
+        interrupted.set_update_hook(None)
+        self._rollback()
+        with suppress(apsw.Error, OSError):  # without a free descriptor, the old connection has to do
+            self.open()
+            interrupted.close(True)
+
+    def _rollback(self) -> None:
         connection = self._connection
         self._on_top, self._locking = False, None
         self._record_no_more()
         with suppress(apsw.Error):
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
-        with suppress(apsw.Error, OSError):
+        try:
             if self._cache.end():
                 self._trim_wal()
+        except (apsw.Error, OSError) as error:
+            raise_if_interruption(error)
         self._pragmas.transaction_ended()
         if self._changed_schema:
             # ROLLBACK undoes ANALYZE in the file, not in this connection's memory.
