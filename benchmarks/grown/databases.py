@@ -18,6 +18,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from tests.support.setups import POSTGRESQL
+
 from ..postgresql import find_programs, make_locale, other_user
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -100,7 +102,12 @@ def new_parser(description: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--customers", type=int, default=50_000, help="5000 or more; default: %(default)s")
     parser.add_argument("--keep", metavar="FOLDER", help="keep the databases here, or use those that it has")
     parser.add_argument("--only", default="", metavar="REGEX", help="only the names that match")
-    parser.add_argument("--locale", action="store_true", help="sort by en_US.UTF-8; needs a --keep of its own")
+    parser.add_argument(
+        "--locale",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="sort by en_US.UTF-8, as the README's setup does; each choice needs a --keep of its own",
+    )
     return parser
 
 
@@ -153,9 +160,9 @@ def moved_in(folder: Path, source: Site, wheel: Path | None = None) -> Site:
         with zipfile.ZipFile(wheel) as archive:
             archive.extractall(package)
     path = folder / "db.sqlite3"
-    options = {"reads": "current", "compatibility": "postgresql"}
-    if source.has_locale and wheel is None:
-        options["collation"] = "en_US"
+    options = {"reads": "current", **POSTGRESQL}
+    if not (source.has_locale and (package / "django_raftsqlite/postgresql/collation").exists()):
+        del options["collation"]
     site = Site({"ENGINE": "django_raftsqlite", "NAME": str(path), "OPTIONS": options}, package)
     if not path.exists():
         began = time.monotonic()

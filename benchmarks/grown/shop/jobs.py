@@ -75,9 +75,10 @@ def migrate_data() -> None:
 
 
 def delete_customers() -> None:
-    """Delete the customers with the most orders, whose orders, lines and events lie all over their tables."""
+    """Delete customers of the average size, whose orders, lines and events lie all over their tables."""
+    chosen = customers.filter(pk__gt=customers.count() // 4).order_by("pk")[:1000]
     with adding(-1000, customers.all()), transaction.atomic():
-        for customer in customers.order_by("pk")[:1000]:
+        for customer in chosen:
             customer.delete()
 
 

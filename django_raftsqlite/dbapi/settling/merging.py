@@ -31,6 +31,8 @@ def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
         values = [*chain.from_iterable(pinned.values for _, pinned in neighbours)]
         if shape.key_width:
             values = _last_of_each_row(values, shape)
+        elif shape.width == 1 and shape.before.startswith("DELETE"):
+            values.sort(key=lambda key: key if isinstance(key, int) else 0)  # so that a statement touches fewer pages
         size = shape.width * (1 if shape.one_by_one else max(min(MAX_ROWS, MAX_PARAMETERS // shape.width), 1))
         for start in range(0, len(values), size):
             yield pinned_statement(first._replace(counts=None), shape, values[start : start + size])

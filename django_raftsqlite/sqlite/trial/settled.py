@@ -11,6 +11,7 @@ encoded once. None enters the log.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
@@ -56,10 +57,10 @@ def hash_rows(connection: Connection, keys_of: KeysOf, encoded: bytes) -> Result
 
 def _hashed(connection: Connection, table: TableKeys, names: RowNames) -> Row:
     try:
-        return RowHash(connection.executemany(_select(table, ", ".join(table.columns)), names.keys)).row()
+        return RowHash(_rows(connection, table, table.columns, names)).row()
     except UnicodeDecodeError:
-        as_bytes = f"{', '.join(table.identity.expressions)}, {stored_values(connection, table.name)}"
-        return RowHash(connection.executemany(_select(table, as_bytes), names.keys)).row()
+        as_bytes = [*table.identity.expressions, stored_values(connection, table.name)]
+        return RowHash(_rows(connection, table, as_bytes, names)).row()
 
 
 def write_rows(
@@ -81,7 +82,7 @@ def write_rows(
     found = joint_hash(
         row_hash(table, row)
         for table, names in _tables(keys_of, written)
-        for row in connection.executemany(_select(table, ", ".join(table.columns)), names.keys)
+        for row in _rows(connection, table, table.columns, names)
     )
     return Result() if found == expected and count <= most else Result(rowcount=MISWRITTEN)
 
@@ -96,7 +97,7 @@ def parents(connection: Connection, keys_of: KeysOf, encoded: bytes, tables: Col
     for table, names in _tables(keys_of, encoded):
         for name, columns, referenced in table.parents:
             if columns == names.columns and name in tables and (parent := keys_of(name)) is not None:
-                for values in dict.fromkeys(connection.executemany(_select(table, ", ".join(columns)), names.keys)):
+                for values in dict.fromkeys(_rows(connection, table, columns, names)):
                     yield from parent_locks(connection, parent, referenced, values)
 
 
@@ -106,5 +107,11 @@ def _tables(keys_of: KeysOf, encoded: bytes) -> Iterator[tuple[TableKeys, RowNam
             yield table, names
 
 
-def _select(table: TableKeys, columns: str) -> str:
-    return f"SELECT {columns} FROM {quoted(table.name)} WHERE {table.by_key}"
+def _rows(connection: Connection, table: TableKeys, columns: list[str], names: RowNames) -> Iterable[Row]:
+    """Return some columns of those named rows that exist, in an order that only the names decide."""
+    select, (key, *_) = f"SELECT {', '.join(columns)} FROM {quoted(table.name)} WHERE", table.identity.expressions
+    if table.is_named_by_rowid and not table.may_scan:
+        rowids = json.dumps([each[0] for each in names.keys])
+        return connection.execute(f"{select} {key} IN (SELECT value FROM json_each(?)) ORDER BY {key}", (rowids,))
+    keys = sorted(names.keys, key=tuple) if table.is_named_by_rowid else names.keys
+    return connection.executemany(f"{select} {table.by_key}", keys)
