@@ -91,6 +91,8 @@ class retry:
     something, and CommitOutcomeUnknown. Between two attempts it waits up to 10 ms, 20 ms, 40 ms, ... at most one
     second, at random. Threads and tasks may share one instance.
 
+    Under read committed, a lost update raises nothing, so it is not repeated: use ``select_for_update()`` or ``F()``.
+
     Raises ValueError for fewer than one attempt and for ``on=CommitOutcomeUnknown``, TypeError for wrong types.
 
     An object from a failed attempt may have an id that another row has taken since. The first statement that contains

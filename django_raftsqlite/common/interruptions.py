@@ -109,7 +109,7 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
     earlier = error.__context__
     if earlier is not None and earlier.__traceback__ is not None:
         last = earlier.__traceback__.tb_frame
-        if _module(last).startswith(_CORE) or last.f_code.co_filename.endswith(".c"):  # APSW adds frames of its own
+        if _module(last).startswith((*_CORE, "threading")) or last.f_code.co_filename.endswith(".c"):  # as in APSW
             yield from _chain(earlier)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from ..common.interruptions import raise_if_interruption
 from ..common.shortages import log_shortage
 from ..node.api import Node
 from ..sqlite.entry import RowClaimChange, RowLock
@@ -37,6 +38,7 @@ class PublishedLocks:
         try:
             self._node.row_claims.add(self._transaction)
         except RuntimeError as error:
+            raise_if_interruption(error)
             log_shortage("a row lock", error)
             return False
         self.is_claimed = True

@@ -5,10 +5,9 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..common.interruptions import Condition
+from ..common.interruptions import Condition, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 
 if TYPE_CHECKING:
@@ -94,8 +93,10 @@ class Signal:
 
     def set(self) -> None:
         """End the current or the next wait."""
-        with suppress(RuntimeError):  # it is set already
+        try:
             self._lock.release()
+        except RuntimeError as error:  # it is set already
+            raise_if_interruption(error)
 
     def wait(self, seconds: float) -> None:
         """Wait until the signal is set, or for so many seconds."""

@@ -6,11 +6,11 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 from operator import itemgetter
 
 from ..common.clock import monotonic
+from ..common.interruptions import Condition, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
@@ -34,7 +34,7 @@ class TurnWatcher:
         self.id = ""
         self.brief: set[str] = set()
         self._backends = backends
-        self._mutex = threading.Condition(threading.Lock())
+        self._mutex = Condition()
         self._watched: dict[str, tuple[Callable[[], object], float]] = {}  # with the time at which polls begin
         self._thread: threading.Thread | None = None
         self._closed = False
@@ -45,9 +45,11 @@ class TurnWatcher:
             self.id = self.id or secrets.token_bytes(8).hex()
             if self._thread is None and not self._closed:
                 thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
-                with suppress(RuntimeError):  # no thread is available, so the host would revoke the turn instead
+                try:
                     start_thread(thread)
                     self._thread = thread
+                except RuntimeError as error:  # no thread is available, so the host would revoke the turn instead
+                    raise_if_interruption(error)
             self._watched[transaction] = step_aside, -inf if at_once else monotonic() + DELAY_SECONDS
             if at_once:
                 self._mutex.notify()

@@ -19,7 +19,7 @@ from django.conf import settings
 from tests.support.deadlines import scaled
 from tests.support.setups import RECOMMENDED
 
-from .points import Points
+from .points import GeventTimeout, Points
 
 
 class SoftTimeLimit(Exception):
@@ -43,9 +43,10 @@ def main(folder: str) -> int:
 
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
-    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--start", type=int, default=0)
     parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES)
     parser.add_argument("--within", default="", help="only points in files whose path has this text")
+    parser.add_argument("--gevent", action="store_true", help="raise gevent's Timeout in a wait instead")
     options, outcomes, stack = parser.parse_args(), Counter[str](), ExitStack()
     sites: dict[tuple[str, bool], Site] = {}
 
@@ -67,14 +68,18 @@ def main(folder: str) -> int:
         return [each for each in points.passed.items() if options.within in each[0][0].co_filename]
 
     gc.disable()  # an idle worker may never collect
-    for seed in range(options.first, options.first + options.seeds):
+    for seed in range(options.start, options.start + options.seeds):
         random = Random(seed)
-        kind = random.choice(["postgresql", "postgresql", "sqlite"]), random.random() < 0.7
+        kind = random.choice(["postgresql", "postgresql", "sqlite"]), random.random() < 0.7 and not options.gevent
         site = sites[kind] = sites.get(kind) or new_site(*kind)
-        if not (passed := rehearsal(kind, phase := random.choice(options.phases))):
+        phase = random.choice(options.phases)
+        if options.gevent:
+            points: Points = GeventTimeout(0.02 * random.random() ** 2)
+        elif passed := rehearsal(kind, phase):
+            target, count = random.choice(passed)
+            points = Points(target, random.randint(1, count), random.choice(CLASSES)())
+        else:
             continue
-        target, count = random.choice(passed)
-        points = Points(target, random.randint(1, count), random.choice(CLASSES)())
         error = site.run(phase, points, visited=random.random() < 0.7)  # keeps the traceback alive
         outcome = "dropped by a finalizer" if points.error in dropped else "raised" if points.stack else "not reached"
         try:

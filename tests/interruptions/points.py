@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import signal
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from types import CodeType, FrameType
@@ -45,6 +46,20 @@ class Points:
                     self.stack.append(f"{frame.f_code.co_qualname}:{frame.f_lineno}")
                     frame = frame.f_back
                 signal.raise_signal(signal.SIGUSR1)
+
+
+class GeventTimeout(Points):
+    """Interrupts the wait in which this greenlet is after some seconds."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__(error=sys.modules["gevent"].Timeout(seconds))
+
+    def run(self, work: Callable[[], object]) -> None:
+        with self.error:
+            try:
+                work()
+            finally:
+                self.stack = [frame.name for frame in reversed(traceback.extract_tb(self.error.__traceback__))]
 
 
 def _is_ours(frame: FrameType | None) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -30,6 +33,13 @@ from .points import Points
 PHASES = ("begin", "read", "write", "wait", "pause", "return", "commit", "rollback", "autocommit")
 ROWS = 1200
 HELD = 9  # the row for which the job waits
+HOST = """
+import json, sys, django.conf, django.db
+django.conf.settings.configure(DATABASES={"default": json.loads(sys.argv[1])})
+django.db.connection.ensure_connection()
+print(flush=True)
+sys.stdin.read()
+"""
 
 
 def until(what: str, probe: Callable[[], object]) -> None:
@@ -40,11 +50,22 @@ def until(what: str, probe: Callable[[], object]) -> None:
 
 
 class Site:
-    """One database. The job runs on the main thread, and the visitors in the host."""
+    """One database. The job runs on the main thread, and the visitors in the host unless gevent runs."""
 
     def __init__(self, alias: str, stack: ExitStack) -> None:
         self.alias, self.connection, self.items = alias, connections[alias], Item.objects.using(alias)
         config = configure(alias, self.connection.settings_dict).node
+        if "gevent" in sys.modules:  # which cannot host
+            database = self.connection.settings_dict
+            command = [
+                sys.executable,
+                "-c",
+                HOST,
+                json.dumps(database | {"OPTIONS": database["OPTIONS"] | {"host": True}}),
+            ]
+            stack.enter_context(
+                subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            ).stdout.readline()
         self.host = open_node(config) if config.host else ProcessNode(replace(config, host=True))
         stack.callback(self.host.close)
         self.visitor, self.holder = (dbapi.Connection(self.host, timeout=scaled(3)) for _ in range(2))
@@ -140,9 +161,13 @@ class Site:
         assert not self.connection.connection.in_transaction, "the transaction is still open"
         assert self.connection.get_autocommit(), "autocommit is off"
         backend = self.host.backend()
-        until("no turn is left", lambda: not (backend._transactions.open_turns() or backend._lease_queue.holder))
+        if self.host.hosting:
+            until("no turn is left", lambda: not (backend._transactions.open_turns() or backend._lease_queue.holder))
+            until("no attempt is left", lambda: not len(backend._requests))
+        else:
+            until("no turn is left", lambda: not self.host.status()["transactions"])
         until("no row lock is left", lambda: not self._holders())
-        until("no request is left", lambda: not (self.node.origin._open or len(backend._requests)))
+        until("no request is left", lambda: not self.node.origin._open)
         self.visitor.execute("DELETE FROM visit")
         self._pool.submit(self._visit).result(scaled(10))
         until("no cursor is left", lambda: not any(map(_reads, list(self.node.readers._opened))))

@@ -381,12 +381,18 @@ class LeaseQueue:
         if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
         while self._index is not None and self._waiting and self._closes == inf:
-            turn = self._waiting.popleft()
+            turn = self._waiting[0]
             turn.claim = self._claim or b""
             turn.began = monotonic()
             turn.timer.start()
             self._holder = turn
-            if turn.set(self._index):
+            del self._waiting[0]
+            try:
+                granted = turn.set(self._index)
+            except BaseException:  # an interruption of this thread must not strand another
+                turn.set(self._index)
+                raise
+            if granted:
                 self._utilization.set(busy=True)
                 self._wake_watcher()
                 return
@@ -394,8 +400,12 @@ class LeaseQueue:
         if self._index is None and self._claim is None and self._waiting:
             first = self._waiting[0]
             self._claim = secrets.token_bytes(16)
-            self._claimed, self._oldest_remote = monotonic(), inf
-            self._host.claim_lease(self._claim, str(first), all(turn.nowait for turn in self._waiting))
+            try:
+                self._claimed, self._oldest_remote = monotonic(), inf
+                self._host.claim_lease(self._claim, str(first), all(turn.nowait for turn in self._waiting))
+            except BaseException:  # it may not have been sent; when this thread leaves, it claims anew for the others
+                self._return()
+                raise
         elif self._index is None and self._claim is not None and not self._waiting:
             self._return()
 
@@ -403,8 +413,14 @@ class LeaseQueue:
         # Always release through the loop's call queue, even on the loop thread: a COMMIT may be waiting in that
         # queue.
         assert self._claim is not None
-        self._host.release_lease(self._claim)
-        self._drop()
+        claim = self._claim
+        try:
+            self._host.release_lease(claim)
+            self._drop()
+        except BaseException:  # an interruption; a second release is harmless
+            self._host.release_lease(claim)
+            self._drop()
+            raise
 
     def _drop(self) -> None:
         self._claim = self._index = self._ends = None

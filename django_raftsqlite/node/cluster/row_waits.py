@@ -5,9 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 
 from ...common.clock import monotonic
+from ...common.interruptions import on_interruption
 from ...exceptions import HostLost, TransactionConflict
 from ...sqlite.replay.row_locks import Holders, describe
 from ..api import Blockers, Ended
@@ -55,6 +57,7 @@ class RowWaits:
     def wait(self, transaction: str, only: Collection[str], waited: float, timeout: float) -> Blockers | None:
         """Implement :meth:`~..api.Node.wait_for_row`."""
         waiter, ends = _Waiter(transaction, frozenset(only), monotonic() - waited, Signal()), monotonic() + timeout
+        on_interruption(partial(self._end, waiter))
         try:
             with self._mutex:
                 self._follow()
@@ -74,8 +77,11 @@ class RowWaits:
                 else:
                     waiter.signal.wait(left)
         finally:
-            with self._mutex:
-                self._leave(waiter)
+            self._end(waiter)
+
+    def _end(self, waiter: _Waiter) -> None:
+        with self._mutex:
+            self._leave(waiter)
 
     def _await_entry(self, index: int, seconds: float) -> None:
         ends = monotonic() + seconds
