@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import clocks, deadlines, fork_server, seeds
+from tests.support import clocks, deadlines, fork_server, seeds, setups
 
 QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
 """Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
@@ -83,6 +84,23 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
         if may_fork and item.get_closest_marker("slow") and item.path.stem not in NEW_INTERPRETERS:
             patch.setattr(subprocess, "Popen", fork_server.Popen)
         return (yield)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Repeat a test whose mark `setups` names several."""
+    if (mark := metafunc.definition.get_closest_marker("setups")) and len(mark.args) > 1:
+        metafunc.parametrize("setup_name", mark.args, indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def setup_name(request: pytest.FixtureRequest) -> Iterator[str]:
+    """The setup that the test project has in this test's processes. Fixtures of a wider scope do not get it."""
+    mark = request.node.get_closest_marker("setups")
+    name = getattr(request, "param", mark.args[0] if mark else "postgresql")
+    with pytest.MonkeyPatch.context() as patch:
+        if name != "postgresql":
+            patch.setenv(setups.VARIABLE, json.dumps(setups.BY_NAME[name]))
+        yield name
 
 
 @pytest.fixture(autouse=True)

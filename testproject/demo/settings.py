@@ -8,7 +8,6 @@ ROOT_URLCONF = "demo.urls"
 MEDIA_URL = "/media/"
 TEMPLATES[0]["OPTIONS"]["context_processors"].append("demo.context.bestsellers")
 
-DATABASES["default"].setdefault("OPTIONS", {})["reads"] = "current"
 DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}}
 DATABASES["files"] = {
     "ENGINE": "django_raftsqlite",

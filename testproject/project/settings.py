@@ -4,8 +4,10 @@ Environment: ``TESTPROJECT_ENGINE=sqlite3`` runs it on Django's own SQLite backe
 (for comparison; ``PGHOST``, ``PGPORT``, ``PGUSER``, ``PGPASSWORD`` and ``PGDATABASE`` say where it is),
 ``TESTPROJECT_DATA`` is the folder of its database, ``TESTPROJECT_DEBUG=0`` turns debugging off, and
 ``RAFTSQLITE_DEFAULT`` makes it a node of a group. Backups go to ``TESTPROJECT_BACKUPS``.
+The project has the README's PostgreSQL setup, unless ``TESTPROJECT_OPTIONS`` holds other options as JSON.
 """
 
+import json
 import os
 from pathlib import Path
 
@@ -85,6 +87,9 @@ elif ENGINE == "postgresql":
     }
 else:
     DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": DATA_DIR / "db.sqlite3"}}
+    DATABASES["default"]["OPTIONS"] = {"compatibility": "postgresql", "collation": "en_US"}
+    if "TESTPROJECT_OPTIONS" in os.environ:
+        DATABASES["default"]["OPTIONS"] = json.loads(os.environ["TESTPROJECT_OPTIONS"])
 
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 LANGUAGE_CODE = "en-gb"

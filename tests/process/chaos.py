@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.support.history import Operation, load
 
-from .cluster import Cluster, ClusterNode, Worker
+from .cluster import Cluster, ClusterNode, Worker, wait_until
 from .namespaces import Namespaces
 from .proxy import Network
 
@@ -77,13 +77,14 @@ class Chaos:
             self.load(node, guest)
 
     def kill_at_random(self, seconds: float) -> None:
-        """Kill and restart a random node every few seconds, choosing the leader half of the time."""
+        """Kill and restart a random node every few seconds, first the leader, and then the leader half of the time."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             time.sleep(self._rng.uniform(*KILL_EVERY))
-            leader = self.cluster.leader()
+            wants_leader = not self.leaders_killed or self._rng.random() < 0.5
+            leader = wait_until("a leader", self.cluster.leader) if wants_leader else self.cluster.leader()
             followers = [node for node in self.cluster if node is not leader]
-            victim = leader if leader is not None and self._rng.random() < 0.5 else self._rng.choice(followers)
+            victim = leader if wants_leader else self._rng.choice(followers)
             self.kills += 1
             self.leaders_killed += victim is leader
             victim.kill()

@@ -52,6 +52,7 @@ def test_a_locked_read_modify_write_never_fails(processes: list[Worker]) -> None
     assert processes[0].call("balances", level="leader")["account 0"] == START + THREADS * ROUNDS
 
 
+@pytest.mark.setups("sqlite")
 def test_a_plain_read_modify_write_succeeds_or_conflicts_and_loses_nothing(processes: list[Worker]) -> None:
     """get() and save() in atomic(): an error tells of the value that really changed, and every success counts."""
     outcomes = contend(processes, ["account 0"] * THREADS, locked=False)

@@ -226,6 +226,7 @@ def written(node: ClusterNode, text: str, acknowledged: list[str]) -> bool:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.setups("sqlite")
 def test_transactions_fit_one_order_while_a_disk_fills_up_and_is_emptied(
     prepared: tuple[Cluster, ClusterNode, SmallDisk], rng: random.Random, soak_seconds: float
 ) -> None:

@@ -24,6 +24,7 @@ THREADS = 4
 
 
 @pytest.mark.timeout(1800)
+@pytest.mark.setups("sqlite")
 def test_writes_are_strictly_serializable_and_applied_exactly_once_whatever_happens(
     new_cluster: NewCluster, partitions: Network | Namespaces, rng: random.Random, soak_seconds: float
 ) -> None:

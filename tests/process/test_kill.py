@@ -11,6 +11,7 @@ from .cluster import Cluster, check_files
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.setups("postgresql", "sqlite")
 def test_acknowledged_writes_are_there_exactly_once_on_every_node(
     cluster: Cluster, rng: random.Random, soak_seconds: float
 ) -> None:
@@ -30,6 +31,7 @@ def test_acknowledged_writes_are_there_exactly_once_on_every_node(
     record = chaos.record()
     print(f"{chaos.kills} kills, {chaos.leaders_killed} of a leader; {dict(record.reasons)}; at the end {state}")
     print("outcome unknown:", record.unknown)
+    assert chaos.leaders_killed, "no leader was killed while the others kept running"
     assert not record.wrong, record.wrong[:10]
     for node in cluster:
         record.check_rows("insert", node.call("texts"))

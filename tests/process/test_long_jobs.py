@@ -49,7 +49,7 @@ def pause(worker, seconds):
 
 @pytest.mark.parametrize("fault", ["none", "job", "host", "leader", "pause of 2 s", "pause of 10 s"])
 def test_a_job_commits_whole_or_not_at_all_and_no_visitors_write_is_lost(new_cluster, fault):
-    cluster = new_cluster(isolation_level="read committed", election_timeout=scaled(0.5))
+    cluster = new_cluster(election_timeout=scaled(0.5))
     cluster.start()
     leader, (host, other) = cluster.wait_leader(), cluster.followers()
     job = host.attach()

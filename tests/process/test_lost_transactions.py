@@ -9,6 +9,7 @@ from .conftest import NewCluster
 
 
 @pytest.mark.parametrize("then", ["commit", "write"])
+@pytest.mark.setups("sqlite")
 def test_a_conflict_that_an_undone_inner_block_met_is_not_swallowed(new_cluster: NewCluster, then: str) -> None:
     """Django hides errors of ROLLBACK TO: the end of the outer block must not look as if it had been committed."""
     cluster = new_cluster(1, lease_timeout=1)  # named, so that it also applies to a lock

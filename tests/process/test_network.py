@@ -78,6 +78,7 @@ def stop_and_check(chaos: NetworkChaos) -> None:
     check_history(chaos, keys, chaos.cluster.converge(RECOVERY_SECONDS))
 
 
+@pytest.mark.setups("sqlite")
 def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machines_recover(
     chaos: NetworkChaos, rng: random.Random, soak_seconds: float
 ) -> None:
@@ -94,6 +95,7 @@ def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machi
 
 @pytest.mark.skipif(not SOAK, reason="it tests the test above; make test-network runs it")
 @pytest.mark.parametrize("sabotage", ["sabotage_reads", "sabotage_leases"])
+@pytest.mark.setups("sqlite")
 def test_a_machine_that_is_cut_off_and_answers_leader_reads_by_itself_is_caught(
     chaos: NetworkChaos, sabotage: str
 ) -> None:

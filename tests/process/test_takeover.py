@@ -126,6 +126,7 @@ def test_a_commit_whose_host_died_before_it_was_asked_is_carried_out_by_the_next
     assert guest.call("count", text="written before") == 1
 
 
+@pytest.mark.setups("sqlite")
 def test_a_commit_that_reaches_the_next_host_too_late_is_a_conflict(alone: ClusterNode) -> None:
     """Its base is gone, and it says that nothing of it was committed."""
     family = Succession(alone)

@@ -14,6 +14,7 @@ OPENING_BALANCE = 1000
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.setups("postgresql", "sqlite")
 def test_the_total_never_changes_on_any_node_in_any_read_mode(
     cluster: Cluster, rng: random.Random, soak_seconds: float
 ) -> None:

@@ -160,7 +160,8 @@ class Load:
         if self._attempt("insert", text, rng.choice([alone, alone, together])) and rng.random() < 0.2:
             # A local read in the same process must always see an acknowledged write.
             try:
-                found = Event.objects.filter(text=text).count()
+                with reads("local"):
+                    found = Event.objects.filter(text=text).count()
             except Unavailable as error:
                 if error.reason != "suspect":  # a file that has become suspect serves no reads until repaired
                     raise
@@ -213,9 +214,10 @@ class Load:
     def _audit(self, text: str, rng: random.Random) -> None:
         """Check, with a random read level and method, that the balances add up to the expected amount."""
         level: Level = rng.choice(LEVELS)
+        methods = [self._sum, self._rows, self._history] if is_serializable() else [self._sum]
         try:
             with reads(level):
-                how, total, expected = rng.choice([self._sum, self._rows, self._history])()
+                how, total, expected = rng.choice(methods)()
         except Exception as error:
             # Local reads must succeed in any state of the cluster.
             if level == "local" or not isinstance(error, Unavailable):
@@ -228,10 +230,10 @@ class Load:
         self._stop.wait(rng.random() * 0.01)
 
     def _watch(self, text: str, rng: random.Random) -> None:
-        """Check that local reads never fail or go back in time, and that a transaction sees a single state."""
+        """Check that local reads never fail or go back in time, and that a serializable transaction sees one state."""
         seen = getattr(_watched, "newest", 0)
         try:
-            with transaction.atomic():
+            with reads("local"), transaction.atomic():
                 before = self._newest()
                 self._stop.wait(rng.choice([0.0, 0.0, 0.002, 0.2]))
                 after = self._newest()
@@ -240,7 +242,7 @@ class Load:
             self._stop.wait(PAUSE_AFTER_FAILURE)
             return
         self._protocol.write("seen", "watch", text)
-        if before != after:
+        if after < before or (after != before and is_serializable()):
             self._protocol.write("wrong", "watch", text, f"{before} and then {after} in one transaction")
         if before < seen:
             self._protocol.write("wrong", "watch", text, f"{before} after {seen}")
@@ -282,6 +284,11 @@ class Load:
                 Event.objects.filter(text__startswith="transfer").values_list("text", flat=True)
             ).get(pk, 0)
         return f"history of {pk}", balance, expected
+
+
+def is_serializable() -> bool:
+    """Return whether all statements of a transaction read one snapshot. At read committed, each has its own."""
+    return not connection.get_connection_params()["configuration"].read_committed
 
 
 def judge(kind: str, text: str, error: Exception) -> tuple[str, str, str, str]:

@@ -15,3 +15,7 @@ RECOMMENDED = {"postgresql": POSTGRESQL, "sqlite": SQLITE}
 
 BARE: dict[str, Any] = {}
 """Only the ``ENGINE`` line, which the README does not recommend: serializable transactions and local reads."""
+BY_NAME = {**RECOMMENDED, "bare": BARE}
+
+VARIABLE = "TESTPROJECT_OPTIONS"
+"""Gives new processes of the test project other options than POSTGRESQL, as JSON. The mark `setups` sets it."""
