@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 
 from tests.process.cluster import Cluster, ClusterNode, wait_until
+from tests.support.setups import BACK_TO_BARE
 
 FAULTS = {"kill -9": signal.SIGKILL, "silent": signal.SIGSTOP}
 HOLDER = "holder"
@@ -30,7 +31,9 @@ def main() -> None:
     parser.add_argument("--leases", action="store_true", help='read at the level "current"')
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-"))))
+        cluster = Cluster(
+            Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-"))), **BACK_TO_BARE
+        )
         stack.callback(cluster.destroy)
         cluster.start()
         faults = FAULTS | ({HOLDER: signal.SIGKILL} if options.leases else {})

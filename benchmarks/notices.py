@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 from tests.process.cluster import ROOT, Cluster, Worker
+from tests.support.setups import BACK_TO_BARE
 
 from .cache import REDIS, RedisMissing, redis
 
@@ -38,7 +39,7 @@ def main() -> None:
     options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-notices-", dir=options.dir)))
-        cluster = Cluster(folder, module="benchmarks.notice_verbs", election_timeout=3)
+        cluster = Cluster(folder, module="benchmarks.notice_verbs", election_timeout=3, **BACK_TO_BARE)
         stack.callback(cluster.destroy)
         cluster.start(migrate=False)
         leader, (one, other) = cluster.wait_leader(), cluster.followers()

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from tests.process.cluster import ROOT, Cluster, ClusterNode
 from tests.process.proxy import Network
+from tests.support.setups import BACK_TO_BARE
 
 from .contenders import WORKER
 
@@ -65,7 +66,7 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-trips-", dir=options.dir)))
         network = stack.enter_context(contextlib.closing(Network()))
-        cluster = Cluster(folder, module=WORKER, timeout=30, election_timeout=2)
+        cluster = Cluster(folder, module=WORKER, timeout=30, election_timeout=2, **BACK_TO_BARE)
         stack.callback(cluster.destroy)
         network.install(cluster)
         cluster.start()

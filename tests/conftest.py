@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -13,33 +14,37 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import clocks, deadlines, fork_server, seeds, setups
+from tests.support import clocks, deadlines, fork_server, seeds, setups, skips
 
 QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
 """Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
-SOAK_ONLY = tuple(
-    f"tests/{line}" for line in Path(__file__).with_name("soak_only.txt").read_text().splitlines() if "::" in line
-)
 LONGEST = {"test_pairs", "test_rolling_upgrade", "test_slice", "test_whole_stack"}
 """These files start first, so that none of them runs alone at the end."""
 NEW_INTERPRETERS = {"test_first_steps", "test_fork", "test_other_systems", "test_start_up"}
 """The slow tests of how a process starts, which must not use the fork server."""
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """A shell starts background jobs with SIGINT ignored, and all their children: here it interrupts all the same.
 
     How long an example takes is no property of what is tested: a busy machine stands still now and then.
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     settings.register_profile(
-        "busy", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=not seeds.SOAK
+        "busy", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=seeds.FIXED
     )
     settings.load_profile("busy")
+    if os.environ.get(skips.VARIABLE):
+        config.pluginmanager.register(skips)
 
 
 def _is_slow(path: Path) -> bool:
     return not any(path.is_relative_to(place) for place in QUICK)
+
+
+def _is_random(item: pytest.Function) -> bool:
+    imports_chance = not vars(item.module).keys().isdisjoint({"choose_seed", "given", "fuzz", "SEED"})
+    return imports_chance or "rng" in item.fixturenames
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -50,14 +55,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Order the tests, mark the slow ones, and scale the time that each may take."""
+    """Order the tests, mark the slow and the random ones, and scale the time that each may take."""
     items.sort(key=lambda item: item.path.stem not in LONGEST)
     usual = config.getoption("timeout")
     for item in items:
         if _is_slow(item.path):
             item.add_marker(pytest.mark.slow)
-        if item.nodeid.startswith(SOAK_ONLY):
-            item.add_marker(pytest.mark.soak)
+        if _is_random(item):
+            item.add_marker(pytest.mark.random)
         if deadlines.FACTOR != 1:
             own = item.get_closest_marker("timeout")
             seconds = own.args[0] if own else float(config.getini("timeout") if usual is None else usual)

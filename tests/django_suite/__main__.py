@@ -8,6 +8,8 @@ import re
 import sys
 from pathlib import Path
 
+from tests.support import setups
+
 from .compatibility import excused
 from .environment import SERIES, Missing
 from .suite import SQLITE3, Way, run_django
@@ -18,7 +20,7 @@ def main() -> int:
     options = _parser().parse_args()
     if options.parallel > 1 and (options.nodes > 1 or options.attached):
         sys.exit("--parallel copies test databases, which --nodes and --attached cannot: use one process")
-    ours = Way("ours", options.nodes, options.attached, options.isolation_level, options.compatibility)
+    ours = Way("ours", options.nodes, options.attached, options.isolation_level, options.setup)
     way = SQLITE3 if options.engine == "sqlite3" or options.baseline else ours
     if not (options.baseline or options.refresh):
         options.django = tested_version(options.django)
@@ -61,7 +63,7 @@ def _judge(report: Report, way: Way) -> bool:
     except FileNotFoundError as error:
         sys.exit(f"there is no baseline for Django {series} ({error.filename}): make one with --baseline")
     verdict = compare(report, baseline)
-    if way.compatibility:
+    if way.setup == "postgresql":
         verdict = excused(verdict)
     print(describe(report, baseline, verdict))
     return verdict.passed
@@ -95,7 +97,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="3: the tests run on a follower")
     parser.add_argument("--attached", action="store_true", help="the tests attach to a process that hosts the node")
     parser.add_argument("--isolation-level", default="", help='such as "read committed"')
-    parser.add_argument("--compatibility", default="", choices=["", "postgresql"], help="the option of that name")
+    parser.add_argument("--setup", default="sqlite", choices=setups.BY_NAME, help="default: %(default)s")
     parser.add_argument("--parallel", type=int, default=1, help="processes; default: %(default)s")
     parser.add_argument("--baseline", action="store_true", help="run on sqlite3 and keep that as the baseline")
     parser.add_argument(

@@ -119,10 +119,10 @@ def _run(name: str, environment: Environment, server: Postgresql) -> list[Report
     variables = {
         "DJANGO_SETTINGS_MODULE": "raftsuite.package_settings",
         "RAFTSUITE_SETTINGS": str(source / package.settings),
-        "RAFTSUITE_POSTGRESQL": json.dumps(server.new_database("C.UTF-8")),
+        "RAFTSUITE_POSTGRESQL": json.dumps(server.new_database("en_US.UTF-8")),
     }
     reports, path = [], [source / each for each in package.path]
-    for way in (Way("postgresql"), Way(compatibility="postgresql")):
+    for way in (Way("postgresql"), Way(setup="postgresql")):
         log = environment.folder / f"{name}-{way.engine}.log"
         reports.append(run_tests(environment, package.command, source, way, output=log, path=path, more=variables))
     return reports

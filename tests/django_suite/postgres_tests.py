@@ -74,7 +74,7 @@ def run(django: str, labels: list[str]) -> Report:
         (copy / "settings.py").write_text(settings)
         command = ["runtests.py", "--settings=settings", "--parallel=1", "--noinput", "-v0"]
         command += [f"postgres_tests.test_{label}" for label in labels]
-        return run_tests(environment, command, copy, Way(compatibility="postgresql"))
+        return run_tests(environment, command, copy, Way(setup="postgresql"))
 
 
 def judge(report: Report, *, whole: bool) -> bool:

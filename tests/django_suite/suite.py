@@ -10,6 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support import setups
+
 from .environment import Environment, Missing, django_environment
 from .verdict import Report
 
@@ -21,31 +23,31 @@ class Way:
     """The database setup of a run.
 
     ``engine`` is "ours", "sqlite3" or "postgresql". With "ours", the tests run on a single node, on a follower in a
-    cluster of ``nodes`` members, or ``attached`` to a host process.
+    cluster of ``nodes`` members, or ``attached`` to a host process. ``setup`` is a key of ``setups.BY_NAME``.
     """
 
     engine: str = "ours"
     nodes: int = 1
     attached: bool = False
     isolation_level: str = ""
-    compatibility: str = ""
+    setup: str = "bare"
 
     def __str__(self) -> str:
         if self.engine != "ours":
             return self.engine
         where = "one node" if self.nodes == 1 else f"on a follower of {self.nodes} nodes"
         where = "attached to a host process" if self.attached else where
-        return ", ".join(filter(None, (where, self.isolation_level, self.compatibility)))
+        return ", ".join(filter(None, (where, self.isolation_level, f"{self.setup} setup")))
 
     def environment(self, folder: Path) -> dict[str, str]:
         """Return the environment variables that configure the overlay's modules."""
         real = self.engine == "ours" and (self.attached or self.nodes > 1)
+        level = {"isolation_level": self.isolation_level} if self.isolation_level else {}
         return {
             "RAFTSUITE_ENGINE": "group" if real else self.engine,
             "RAFTSUITE_NODES": str(self.nodes),
             "RAFTSUITE_ATTACHED": "1" if self.attached else "0",
-            "RAFTSUITE_ISOLATION_LEVEL": self.isolation_level,
-            "RAFTSUITE_COMPATIBILITY": self.compatibility,
+            "RAFTSUITE_OPTIONS": json.dumps(setups.BY_NAME[self.setup] | level),
             "RAFTSUITE_FOLDER": str(folder),
             "RAFTSUITE_REPORT": str(folder / "report.json"),
         }

@@ -11,7 +11,7 @@ from .suite import FOLLOWER, ONE_NODE, Way, run_django
 from .verdict import Baseline
 
 
-@pytest.mark.slice
+@pytest.mark.soak
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("way", [ONE_NODE, FOLLOWER], ids=["one node", "follower"])
 def test_the_cache_is_one_as_django_wants_it(tmp_path: Path, way: Way) -> None:

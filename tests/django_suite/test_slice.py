@@ -1,12 +1,18 @@
-"""A choice of Django's own tests, each of the three ways; `make django-suite` runs all of them."""
+"""A choice of Django's own tests, three ways and in both setups; `make django-suite` runs all of them."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.support import setups
+from tests.support.marks import soak
+
+from .compatibility import excused
 from .environment import NoInterpreter
 from .suite import ATTACHED, FOLLOWER, ONE_NODE, Way, run_django
 from .verdict import Baseline, Report, compare, describe
@@ -23,15 +29,22 @@ FEW_LABELS = "basic bulk_create custom_pk delete get_or_create raw_query transac
 MORE_LABELS = "aggregation db_functions expressions lookup migrations model_fields queries"
 
 
+def _case(way: Way, setup: str, django: str, labels: str, *, in_ci: bool = False) -> Any:
+    way, part = replace(way, setup=setup), {LABELS: "", FEW_LABELS: "writes, ", MORE_LABELS: "queries, "}[labels]
+    return (pytest.param if in_ci else soak)(way, django, labels, id=f"Django {django}, {part}{way}")
+
+
+# Those in CI share one version of Django, because its environment takes a minute to install.
 RUNS = [
-    pytest.param(way, django, LABELS, id=f"Django {django}, {way}", marks=() if quick else pytest.mark.slice)
-    for django in ("5.2", "6.1")
-    for way in (ONE_NODE, FOLLOWER, ATTACHED)
-    for quick in [(way, django) == (ONE_NODE, "6.1")]
+    *(
+        _case(way, setup, django, LABELS, in_ci=(way, django) == (ONE_NODE, "6.1"))
+        for django, way, setup in product(("5.2", "6.1"), (ONE_NODE, FOLLOWER, ATTACHED), setups.RECOMMENDED)
+    ),
+    _case(FOLLOWER, "sqlite", "6.1", FEW_LABELS, in_ci=True),
+    _case(ATTACHED, "postgresql", "6.1", FEW_LABELS, in_ci=True),
+    _case(ONE_NODE, "bare", "5.2", MORE_LABELS),
+    _case(ONE_NODE, "postgresql", "5.2", MORE_LABELS),
 ]
-# Those without the mark share one version of Django, because its environment takes a minute to install.
-RUNS += [pytest.param(way, "6.1", FEW_LABELS, id=f"Django 6.1, writes, {way}") for way in (FOLLOWER, ATTACHED)]
-RUNS.append(pytest.param(ONE_NODE, "5.2", MORE_LABELS, id="Django 5.2, queries", marks=pytest.mark.slice))
 
 
 @pytest.mark.timeout(600)
@@ -43,13 +56,11 @@ def test_no_test_of_django_differs_from_the_built_in_backend(
     goes through the network and the nodes' files are equal after each class of tests that commits."""
     report = _run_without_a_difference(way, django, labels, tmp_path)
     assert report["ran"] > (300 if labels == FEW_LABELS else 800)
-    assert bool(report["compared"]) == (way != ONE_NODE)
+    assert bool(report["compared"]) == (way.attached or way.nodes > 1)
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("way", "django"), [(FOLLOWER, "6.1"), pytest.param(ATTACHED, "5.2", marks=pytest.mark.slice)], ids=str
-)
+@pytest.mark.parametrize(("way", "django"), [(FOLLOWER, "6.1"), soak(ATTACHED, "5.2")], ids=str)
 def test_djangos_tests_of_row_locks_pass_at_read_committed(way: Way, django: str, tmp_path: Path) -> None:
     labels = "select_for_update get_or_create transactions delete_regress.tests.DeleteLockingTest"
     report = _run_without_a_difference(replace(way, isolation_level="read committed"), django, labels, tmp_path)
@@ -69,6 +80,8 @@ def _run_without_a_difference(way: Way, django: str, labels: str, tmp_path: Path
     except NoInterpreter as missing:
         pytest.skip(str(missing))
     verdict = compare(report, baseline)
+    if way.setup == "postgresql":
+        verdict = excused(verdict)
     print(describe(report, baseline, verdict))
     assert verdict.passed, describe(report, baseline, verdict) + "\n" + output.read_text()[-5000:]
     return report

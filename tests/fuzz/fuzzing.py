@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from tests.support.seeds import choose_seed
 
 SECONDS = float(os.environ.get("RAFTSQLITE_FUZZ_SECONDS") or os.environ.get("RAFTSQLITE_SOAK_SECONDS") or "1.5")
-"""The time for which each test tries new examples. .ci/run sets five seconds."""
+"""The time for which each test tries new examples."""
 
 values = st.recursive(
     st.none()

@@ -9,6 +9,8 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.support import setups
+
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
 from .schedules import run_busy_schedule, run_schedule
@@ -20,7 +22,7 @@ def main() -> int:
     parser.add_argument("--start", type=int, default=0, help="the first seed; default: %(default)s")
     parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--twice", action="store_true", help="test the test: compare PostgreSQL with itself")
-    parser.add_argument("--compatibility", action="store_true", help='with "compatibility": "postgresql"')
+    parser.add_argument("--compatibility", action="store_true", help="in the PostgreSQL setup")
     parser.add_argument("--busy", action="store_true", help="with loops that step aside after every statement")
     options = parser.parse_args()
     counts: Counter[str] = Counter(schedules=0, equal=0, unexplained=0)
@@ -28,7 +30,7 @@ def main() -> int:
         stack.callback(lambda: print(", ".join(f"{name}: {count}" for name, count in counts.items())))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oracle-")))
         postgresql = Postgresql(stack, compatibility=options.compatibility)
-        chosen = {"compatibility": "postgresql"} if options.compatibility else {"isolation_level": "read committed"}
+        chosen = setups.POSTGRESQL if options.compatibility else {"isolation_level": "read committed"}
         tested = postgresql if options.twice else Cluster(stack, folder, **chosen)
         tested.busy = postgresql.busy = options.busy
         for seed in options.seed or range(options.start, options.start + options.seeds):

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import setups
+from tests.support.marks import soak
 from tests.support.seeds import choose_seed
 
 from .client import Imitation
@@ -16,7 +18,7 @@ from .differences import Unexplained, compare
 from .schedules import run_busy_schedule, run_schedule
 
 
-@pytest.mark.parametrize("options", [{"isolation_level": "read committed"}, {"compatibility": "postgresql"}], ids=str)
+@pytest.mark.parametrize("options", [soak({"isolation_level": "read committed"}), setups.POSTGRESQL], ids=str)
 def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
     tmp_path: Path, options: dict[str, str]
 ) -> None:

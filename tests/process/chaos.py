@@ -77,7 +77,7 @@ class Chaos:
             self.load(node, guest)
 
     def kill_at_random(self, seconds: float) -> None:
-        """Kill and restart a random node every few seconds, first the leader, and then the leader half of the time."""
+        """Kill and restart a node every few seconds: first the leader, and then the leader half of the time."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             time.sleep(self._rng.uniform(*KILL_EVERY))

@@ -38,6 +38,7 @@ HISTORY = 150.0
 PATH = "/admin/django_raftsqlite/raft/"
 
 pytestmark = [
+    pytest.mark.soak,
     pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on this machine"),
     pytest.mark.timeout(900 if PICTURES else 240),
 ]
@@ -286,6 +287,7 @@ def act(visitor: Visitor, button: str, answer: str | re.Pattern[str], fact: str 
 
 
 @pytest.mark.skipif(not PICTURES, reason="`make pictures` makes the pictures in docs/images")
+@pytest.mark.own_target("pictures")
 def test_pictures_of_the_page(archiving: None, cluster: Cluster, visit: Callable[..., Visitor]) -> None:
     desktop = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="light")
     dark = visit(1, viewport={"width": 1280, "height": 900}, color_scheme="dark")

@@ -11,7 +11,11 @@ from tests.process.cluster import ROOT
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("contender", "label"), [("postgresql-setup", "Raft: postgresql-setup"), ("dqlite", "dqlite")])
+@pytest.mark.parametrize(
+    ("contender", "label"),
+    [("postgresql-setup", "Raft: postgresql-setup"), pytest.param("dqlite", "dqlite", marks=pytest.mark.may_skip)],
+)
+@pytest.mark.soak
 def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path, contender, label):
     if contender == "dqlite" and (advice := dqlite.missing()):
         pytest.skip(advice)

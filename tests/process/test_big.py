@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
 
@@ -105,6 +107,7 @@ def test_one_value_may_have_fifty_megabytes(big: Cluster) -> None:
 @pytest.mark.skipif(not FULL, reason="a quarter of a gigabyte, three times")
 @pytest.mark.timeout(LONG)
 @pytest.mark.parametrize("number", [1, 25])
+@pytest.mark.own_target("test-big")
 def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int) -> None:
     """In one value, or in many statements, which take less memory."""
     author = big.followers()[0]
@@ -136,6 +139,7 @@ def test_a_process_that_is_attached_may_send_large_transactions_too(big: Cluster
 
 
 @pytest.mark.timeout(LONG)
+@pytest.mark.soak
 def test_a_migration_may_rewrite_a_table_of_a_million_rows(big: Cluster) -> None:
     """On all nodes at once, alone in its entry, without foreign keys; VACUUM after it."""
     number = scaled(1_000_000, 60_000)
@@ -156,7 +160,7 @@ def test_a_migration_may_rewrite_a_table_of_a_million_rows(big: Cluster) -> None
 
 
 @pytest.mark.timeout(LONG)
-@pytest.mark.parametrize("verb", ["insert_blob", "insert_blobs"])
+@pytest.mark.parametrize("verb", ["insert_blob", soak("insert_blobs")])
 def test_a_leader_killed_between_the_parts_costs_nothing(big: Cluster, verb: str) -> None:
     """The commit still ends with a definite outcome, once, and nothing is left behind."""
     size = scaled(50 * MB, 20 * MB)
@@ -180,6 +184,7 @@ def test_a_leader_killed_between_the_parts_costs_nothing(big: Cluster, verb: str
 
 
 @pytest.mark.timeout(LONG)
+@pytest.mark.soak
 def test_a_host_killed_between_the_parts_costs_an_attached_process_nothing(big: Cluster) -> None:
     """It hosts the node itself then, and sends the rest."""
     size = scaled(50 * MB, 20 * MB)

@@ -90,6 +90,7 @@ def ask(url: str, body: object = None) -> Any:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_the_services_of_the_compose_file_make_a_site(tmp_path: Path, started: list[Printing]) -> None:
     """Three nodes with certificates, `migrate` once, and web servers that are healthy and have the same."""
     ports = free_ports(len(NODES))

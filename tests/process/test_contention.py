@@ -6,6 +6,8 @@ from collections import Counter
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import Cluster, Worker
 from .conftest import NewCluster
 
@@ -14,7 +16,7 @@ ROUNDS = 15
 START = 1000
 
 
-@pytest.fixture(params=["one process", "four processes of three nodes"])
+@pytest.fixture(params=[soak("one process"), "four processes of three nodes"])
 def processes(request: pytest.FixtureRequest, new_cluster: NewCluster) -> list[Worker]:
     """Where the threads are. Nobody waits or is idle for so long, however busy the machine is."""
     cluster = new_cluster(timeout=60, lease_timeout=60, election_timeout=3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.marks import soak
 from tests.support.postgresql import running_postgresql
 
 from .backed_up_site import Site, directory
@@ -72,14 +73,14 @@ def test_a_database_with_another_time_zone_gets_the_same_instants(site):
     [
         ("pg", "price = 1234567890123456789.01", "copied.Thing.price (key 2)"),
         ("pg", "price = 123456789012345678", "copied.Thing.price (key 2)"),
-        ("pg", "price = 'NaN'", "copied.Thing.price (key 2)"),
-        ("pg", "ratio = 'NaN'", "copied.Thing.ratio (key 2)"),
-        ("pg", "moment = 'infinity'", "copied.Thing.moment (key 2)"),
+        soak("pg", "price = 'NaN'", "copied.Thing.price (key 2)"),
+        soak("pg", "ratio = 'NaN'", "copied.Thing.ratio (key 2)"),
+        soak("pg", "moment = 'infinity'", "copied.Thing.moment (key 2)"),
         ("default", "name = 'longer than the column'", "copied.Thing.name (key 2)"),
-        ("default", "name = 'spaces            '", "copied.Thing.name (key 2)"),
-        ("default", "name = 'a' || char(0)", "copied.Thing.name (key 2)"),
-        ("default", "day = 'soon'", "copied.Thing.day (key 2)"),
-        ("default", "data = '\"\\u0000\"'", "copied.Thing.data (key 2)"),
+        soak("default", "name = 'spaces            '", "copied.Thing.name (key 2)"),
+        soak("default", "name = 'a' || char(0)", "copied.Thing.name (key 2)"),
+        soak("default", "day = 'soon'", "copied.Thing.day (key 2)"),
+        soak("default", "data = '\"\\u0000\"'", "copied.Thing.data (key 2)"),
     ],
 )
 def test_a_value_that_the_target_cannot_hold_is_named_and_nothing_changes(site, source, change, message):

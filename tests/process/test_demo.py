@@ -16,6 +16,7 @@ from .running import NODES, TESTPROJECT, Cluster, until
 from .test_admin_page import CHROMIUM, TIMEOUT_MS
 
 pytestmark = [
+    pytest.mark.soak,
     pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on this machine"),
     pytest.mark.timeout(280),
 ]

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.history import check_lists, report
+from tests.support.marks import soak
 
 from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, RemoteError, check_files, until_accepted, wait_until
@@ -78,7 +79,7 @@ def prepared(new_cluster: NewCluster) -> Iterator[tuple[Cluster, ClusterNode, Sm
         disk.unmount()
 
 
-@pytest.mark.parametrize("place", ["follower", "leader"])
+@pytest.mark.parametrize("place", [soak("follower"), "leader"])
 def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
     prepared: tuple[Cluster, ClusterNode, SmallDisk], place: str
 ) -> None:

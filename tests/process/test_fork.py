@@ -11,6 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import ROOT, ClusterNode, node_environment, wait_until
 from .conftest import NewCluster
 
@@ -57,15 +59,19 @@ def hosted_by(node: ClusterNode, pid: int) -> bool:
     return status is not None and status["host"]["pid"] == pid
 
 
-@HOST_AND_GUEST
 @pytest.mark.parametrize(
-    "name",
+    ("name", "role"),
     [
-        "threads_with_connections",
-        "in_a_transaction",
-        "while_threads_write",
-        "children_that_end_by_themselves",
-        "multiprocessing_pools",
+        ("threads_with_connections", "hosts"),
+        soak("threads_with_connections", "is attached"),
+        ("in_a_transaction", "hosts"),
+        ("in_a_transaction", "is attached"),
+        ("while_threads_write", "hosts"),
+        soak("while_threads_write", "is attached"),
+        ("children_that_end_by_themselves", "hosts"),
+        soak("children_that_end_by_themselves", "is attached"),
+        ("multiprocessing_pools", "hosts"),
+        soak("multiprocessing_pools", "is attached"),
     ],
 )
 def test_a_process_that_forks_and_its_children_go_on_as_if_it_had_not(

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import ClusterNode, check_files, wait_until
 from .conftest import NewCluster
 from .servers import TIMEOUT, Clients, Kill, Server, kill, prepare
@@ -46,7 +48,7 @@ def booted(server: Server) -> int:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", [soak(1), 3])
 def test_the_worker_that_hosts_the_node_may_be_killed_again_and_again(
     new_cluster: NewCluster, serve: Serve, soak_seconds: float, size: int
 ) -> None:
@@ -124,6 +126,7 @@ def test_workers_may_be_killed_while_the_master_that_forks_them_hosts_the_node(
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_workers_may_be_replaced_all_the_time(node: ClusterNode, serve: Serve) -> None:
     """max_requests: the worker that hosts the node hands it over, and no request fails at all."""
     pairs = prepare(node, CLIENTS)
@@ -146,6 +149,7 @@ def test_workers_may_be_replaced_all_the_time(node: ClusterNode, serve: Serve) -
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_a_worker_that_is_aborted_in_a_transaction_leaves_nothing_locked(node: ClusterNode, serve: Serve) -> None:
     """gunicorn's timeout (SIGABRT) ends workers that hang: the one that hosts the node, and the others."""
     pairs = prepare(node, CLIENTS)

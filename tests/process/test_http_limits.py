@@ -69,6 +69,7 @@ def raft_of(server: HTTPServer) -> tuple[str, int]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit of memory")
+@pytest.mark.soak
 def test_no_statement_takes_a_node_down(new_cluster: NewCluster) -> None:
     with three_servers(new_cluster) as servers:
         leader = next(server for server in servers if raft_of(server)[0] == "Leader")

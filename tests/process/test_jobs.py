@@ -82,6 +82,7 @@ def numbers(place: Path) -> Sequence[int]:
     return [int(line) for line in place.read_text().splitlines()] if place.exists() else []
 
 
+@pytest.mark.soak
 def test_each_task_runs_once_and_every_worker_goes_on(cluster: Cluster, processes: Processes, tmp_path: Path) -> None:
     place = tmp_path / "done"
     workers = [

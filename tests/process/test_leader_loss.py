@@ -11,6 +11,8 @@ from functools import partial
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import TESTPROJECT, Cluster, ClusterNode, check_files, node_environment, until_accepted, wait_until
 
 DEADLINE = 30.0
@@ -54,7 +56,7 @@ def test_the_others_write_again_soon_after_kill_9_of_the_leader(cluster: Cluster
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, soak(signal.SIGINT)], ids=["SIGTERM", "SIGINT"])
 def test_a_stopped_leader_hands_over_and_exits_with_0(cluster: Cluster, number: int) -> None:
     """`manage.py raft node`: a clean stop moves leadership first, so that nobody waits for an election timeout."""
     chosen = cluster.wait_leader()

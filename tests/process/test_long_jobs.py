@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from tests.support.deadlines import scaled
+from tests.support.marks import soak
 
 from .cluster import ProcessEnded, RemoteError, until_accepted, wait_until
 
@@ -47,7 +48,7 @@ def pause(worker, seconds):
     worker.signal(signal.SIGCONT)
 
 
-@pytest.mark.parametrize("fault", ["none", "job", "host", "leader", "pause of 2 s", "pause of 10 s"])
+@pytest.mark.parametrize("fault", [soak("none"), "job", "host", "leader", "pause of 2 s", soak("pause of 10 s")])
 def test_a_job_commits_whole_or_not_at_all_and_no_visitors_write_is_lost(new_cluster, fault):
     cluster = new_cluster(election_timeout=scaled(0.5))
     cluster.start()

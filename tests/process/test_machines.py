@@ -179,6 +179,7 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_there_now(site):
     one, two, three = site.founders(lambda _number: None)
     for machine in site.machines:

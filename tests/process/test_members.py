@@ -113,6 +113,7 @@ def roles(node: ClusterNode) -> dict[str, str]:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_three_members_become_five_and_three_others_under_writes(new_cluster: NewCluster) -> None:
     """The two that joined stay with one of the first, and the leader is among those that go."""
     cluster = new_cluster()

@@ -96,6 +96,7 @@ def test_no_fault_of_the_network_loses_doubles_or_reorders_a_write_and_all_machi
 @pytest.mark.skipif(not SOAK, reason="it tests the test above; make test-network runs it")
 @pytest.mark.parametrize("sabotage", ["sabotage_reads", "sabotage_leases"])
 @pytest.mark.setups("sqlite")
+@pytest.mark.own_target("test-network")
 def test_a_machine_that_is_cut_off_and_answers_leader_reads_by_itself_is_caught(
     chaos: NetworkChaos, sabotage: str
 ) -> None:

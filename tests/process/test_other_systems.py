@@ -111,10 +111,12 @@ def test_on_macos_one_node_migrates_serves_and_is_backed_up_and_restored(mac: Ma
     assert not (folder / "socket").exists()
 
 
+@pytest.mark.soak
 def test_on_macos_the_tests_of_a_project_run_in_parallel(mac: Mac) -> None:
     assert "\nOK" in mac.manage("test", "ledger.tests.EndpointTests", "shop.tests.OrderingTests", "--parallel", "2")
 
 
+@pytest.mark.soak
 def test_on_macos_three_nodes_run_with_tls_and_are_backed_up_and_restored(mac: Mac) -> None:
     mac.manage("raft", "cert", "init")
     mac.manage("raft", "cert", "issue", "127.0.0.1")

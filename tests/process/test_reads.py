@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import Cluster, ClusterNode, RemoteError, Worker, until_accepted, wait_until
 from .conftest import NewCluster
 from .proxy import Network
@@ -141,7 +143,7 @@ def test_a_token_of_a_state_that_the_group_never_had_stops_nobody(cluster: Clust
         assert node.call("newest", level="session", token=token) == pk
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", [soak("follower"), "leader"])
 def test_a_node_that_is_cut_off_serves_bounded_reads_as_long_as_it_may_and_no_longer(
     cluster: Cluster, network: Network, role: str
 ) -> None:

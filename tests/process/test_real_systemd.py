@@ -23,6 +23,7 @@ COMMIT = "git add --all; git -c user.name=owner -c user.email=owner@example.com 
 VALUES = ["p9(e3u!d6s)$xb8y#g2j@f7", "smtp://mail.example.com/?tls=1&timeout=5", "Corner Shop's"]
 
 pytestmark = [
+    pytest.mark.own_target("real-deploy"),
     pytest.mark.skipif("RAFTSQLITE_DEBIAN" not in os.environ, reason="make real-deploy runs this test"),
     pytest.mark.timeout(3600),
 ]

@@ -14,6 +14,7 @@ import pytest
 from django_raftsqlite import __version__
 from django_raftsqlite.common.protocols import NEWEST
 from tests.support.deadlines import scaled
+from tests.support.marks import soak
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -99,7 +100,7 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize(("registrar", "from_postgresql"), [(None, True), (REGISTRAR, False)])
+@pytest.mark.parametrize(("registrar", "from_postgresql"), [(None, True), soak(REGISTRAR, False)])
 def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
     registrar: str | None, from_postgresql: bool, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
@@ -159,6 +160,7 @@ def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_o
     assert [line for line in differences if "django-raftsqlite differs: " not in line] == []
 
 
+@pytest.mark.soak
 def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials(
     new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
@@ -175,6 +177,7 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
 
 
 @pytest.mark.parametrize("release", [FIRST, THIRD], ids=["0.1.0", "0.3.0"])
+@pytest.mark.soak
 def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
     release: Path, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:

@@ -114,6 +114,7 @@ class Writes:
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.soak
 def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: Crew) -> None:
     """The commands that run on machines come from the page, or are the steps of deploy.sh. The nodes are
     upgraded to another version of the package, with a protocol of its own."""

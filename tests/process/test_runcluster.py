@@ -11,6 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.processes import alive
 
 from .running import NODES, start, until
@@ -62,6 +64,7 @@ def test_a_cluster_serves_survives_and_is_found_again(start: Any, tmp_path: Path
     until(lambda: not [pid for pid in pids.values() if alive(pid)], lambda: "an orphan is left")
 
 
+@pytest.mark.soak
 def test_changed_code_rolls_through_the_nodes_with_the_leader_last(start: Any, tmp_path: Path) -> None:
     """One after the other, each with a process of its own; all serve the new code in the end."""
     cluster = start("--migrate")

@@ -326,6 +326,7 @@ DATABASES = {{"default": group("site.sqlite3", {ports}[:3]), "other": group("cac
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_machines_with_a_service_for_each_group_move_to_serve_one_at_a_time(site: Site) -> None:
     """The settings stay as they are. After each move, the new web server writes to both groups."""
     ports, machines, nodes = list(free_ports(6)), [], []

@@ -149,6 +149,7 @@ def test_a_write_whose_entry_a_snapshot_skipped_succeeds_exactly_once(
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.soak
 def test_a_link_that_breaks_does_not_begin_the_copy_anew(
     new_cluster: NewCluster, network: Network, rng: random.Random
 ) -> None:

@@ -80,6 +80,7 @@ def start_with_rows(cluster: Cluster) -> None:
     cluster.converge()
 
 
+@pytest.mark.soak
 def test_full_folders_for_temporary_files_cost_nothing_where_the_database_has_room(
     new_cluster: NewCluster, disks: Disks
 ) -> None:

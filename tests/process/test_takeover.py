@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.marks import soak
+
 from .chaos import Record
 from .cluster import ClusterNode, RemoteError, Worker, check_files, wait_until
 from .conftest import NewCluster
@@ -75,7 +77,7 @@ class Succession:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("place", ["alone", "leader", "follower"])
+@pytest.mark.parametrize("place", [soak("alone"), "leader", soak("follower")])
 def test_an_attached_write_is_applied_once_whenever_its_host_dies(place: str, new_cluster: NewCluster) -> None:
     """An autocommit write gets its primary key, a COMMIT its success, from whoever hosts next. The host is of a
     group of one, or leads its group, or follows."""
@@ -248,6 +250,7 @@ def test_guests_under_load_lose_nothing_and_are_told_no_error_while_host_after_h
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_hosts_of_a_group_are_killed_under_their_guests(
     new_cluster: NewCluster, rng: random.Random, soak_seconds: float
 ) -> None:

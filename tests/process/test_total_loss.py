@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.marks import soak
 from tests.support.object_stores import s3
 from tests.support.pages import DOCS
 
@@ -45,7 +46,7 @@ def stored(kept):
     return {path for path in kept.rglob("*") if path.is_file()}
 
 
-@pytest.mark.parametrize("kind", ["directory", "s3"])
+@pytest.mark.parametrize("kind", ["directory", soak("s3")])
 def test_all_is_lost_as_the_runbook_prints_it(kind, lost, kept, tmp_path):
     section = re.search(r"^## All is lost\n(.*?)^## ", (DOCS / "runbook.md").read_text(), re.M | re.S)[1]
     assert 1 <= len(re.findall(r"^\d+\. ", section, re.M)) <= 3

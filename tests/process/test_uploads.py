@@ -23,6 +23,7 @@ def group(new_cluster):
     return cluster
 
 
+@pytest.mark.soak
 def test_each_of_a_thousand_uploads_is_found_at_once_on_another_machine(group):
     for number in range(1000):
         name = f"{number}.jpg"

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.marks import soak
+
 from .cluster import ClusterNode, wait_until
 from .conftest import NewCluster
 from .servers import TIMEOUT, Clients, Kill, Server, kill, prepare
@@ -57,7 +59,7 @@ def open_files(pid: int) -> int:
     return len(list(Path(f"/proc/{pid}/fd").iterdir()))
 
 
-@pytest.mark.parametrize("age", [0, None])
+@pytest.mark.parametrize("age", [soak(0), None])
 def test_a_server_that_is_stopped_under_load_loses_nothing_that_it_answered(
     node: ClusterNode, serve: Serve, age: int | None
 ) -> None:
@@ -86,6 +88,7 @@ def test_a_server_that_is_stopped_under_load_loses_nothing_that_it_answered(
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.soak
 def test_the_worker_that_hosts_the_node_may_be_killed_and_the_server_stopped_under_load(
     node: ClusterNode, serve: Serve, soak_seconds: float
 ) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 import django
 import pytest
 
+from tests.support.marks import soak
 from tests.support.pages import procedures
 
 from .cluster import ROOT, wait_until
@@ -244,7 +245,7 @@ def test_the_tutorial_takes_at_most_10_commands_and_15_lines_of_settings() -> No
 
 
 PROCEDURES = {
-    "a dead machine": [replace_a_machine],
+    "a deploy and a dead machine": [deploy, replace_a_machine],
     "all": [
         deploy,
         replace_a_machine,
@@ -257,7 +258,7 @@ PROCEDURES = {
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("chosen", PROCEDURES)
+@pytest.mark.parametrize("chosen", ["a deploy and a dead machine", soak("all")])
 def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Site, chosen: str) -> None:
     site.follow_the_tutorial()
     assert site.hosts.run("systemd-analyze verify /etc/systemd/system/shop.service", on="10.0.0.1") == ""

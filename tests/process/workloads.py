@@ -230,7 +230,7 @@ class Load:
         self._stop.wait(rng.random() * 0.01)
 
     def _watch(self, text: str, rng: random.Random) -> None:
-        """Check that local reads never fail or go back in time, and that a serializable transaction sees one state."""
+        """Check that local reads never fail or go back in time, and that serializable transactions see one state."""
         seen = getattr(_watched, "newest", 0)
         try:
             with reads("local"), transaction.atomic():

@@ -31,6 +31,7 @@ def copies_and_dead_leaders(seed: int) -> Scenario:
     return replace(plain, archive=True, log_entries=5)
 
 
+@pytest.mark.soak
 def test_what_only_others_have_is_archived_by_a_leader_that_began_with_a_copy() -> None:
     """A leader that asks nobody is found in one of these seeds; one that asks leaves no gap there."""
     for seed in range(15):

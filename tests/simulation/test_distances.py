@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.raft.member.roundtrips import MAX_TIMEOUT_SECONDS, ROUND_TRIP_FACTOR
+from tests.support.marks import soak
 from tests.support.simulation import Simulation
 
 from .scenario import make
@@ -90,7 +91,7 @@ def minutes(simulation: Simulation, trips: dict[str, float], count: int) -> None
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("milliseconds", MINUTES)
+@pytest.mark.parametrize("milliseconds", [1, 50, soak(150)])
 def test_a_leader_stays_for_an_hour_however_far_the_members_are_apart(tmp_path: Path, milliseconds: int) -> None:
     """And each commit takes one round trip."""
     passing = 60 if "RAFTSQLITE_SOAK_SECONDS" in os.environ else MINUTES[milliseconds]
@@ -162,8 +163,8 @@ def test_a_leader_is_replaced_within_a_bounded_number_of_round_trips(tmp_path: P
             print(f"{milliseconds} ms: a new leader after {simulation.now - began:.3f} s, timeout {timeout:.2f} s")
 
 
-@pytest.mark.parametrize("milliseconds", [1, 50, 150])
-@pytest.mark.parametrize("shop", [False, True], ids=["counters", "row locks"])
+@pytest.mark.parametrize("milliseconds", [soak(1), 50, 150])
+@pytest.mark.parametrize("shop", [soak(False), True], ids=["counters", "row locks"])
 def test_whole_nodes_that_are_far_apart_elect_one_leader_and_keep_it(milliseconds: int, shop: bool) -> None:
     """They find out by themselves how far they are apart, once all of them speak the protocol for it."""
     one_way = milliseconds / 2000

@@ -39,6 +39,7 @@ def test_locks_hold_under_all_faults() -> None:
 
 
 @pytest.mark.parametrize("fault", [looks_at_no_fence, begins_anew])
+@pytest.mark.soak
 def test_a_fault_of_locks_is_found(fault: Callable[[], Any]) -> None:
     violations = (simulated(seed, switched_off=fault) for seed in range(12))
     violation = next(filter(None, violations), None)

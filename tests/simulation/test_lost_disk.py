@@ -32,6 +32,7 @@ def test_nothing_that_was_committed_is_lost_with_a_disk() -> None:
         assert report.done > 20
 
 
+@pytest.mark.soak
 def test_without_disk_ids_and_the_rule_for_empty_founders_it_is_lost(monkeypatch) -> None:
     """So the test above can fail. In its scenarios, the rule protects the data even without the ids."""
     for patch in switches.disks_unknown():

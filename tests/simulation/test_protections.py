@@ -13,10 +13,12 @@ from typing import Any
 import pytest
 
 from tests.cluster import conftest
+from tests.support.marks import soak
 
 from .protections import PROTECTIONS, Protection
 from .test_seeds import ROOT, simulate
 
+LONGEST = ("a_leader_that_is_stuck_gives_way", "after_a_power_failure_an_acknowledged_write_is_not_aborted")
 DIRECTED = [(protection, name) for protection in PROTECTIONS for name in protection.directed]
 # Imported before any test runs: CPython 3.11 may refuse to compile a module in a thread that has switched greenlets.
 MODULES = {path: importlib.import_module(f"tests.{path}") for path in (name.split("::")[0] for _, name in DIRECTED)}
@@ -51,7 +53,11 @@ def run(name: str, known: dict[str, Any]) -> None:
         Fixtures(module, known, stack).call(getattr(module, function))
 
 
-@pytest.mark.parametrize(("protection", "name"), DIRECTED, ids=[name.split("::")[1] for _, name in DIRECTED])
+@pytest.mark.parametrize(
+    ("protection", "name"),
+    [soak(*each) if each[1].endswith(LONGEST) else each for each in DIRECTED],
+    ids=[name.split("::")[1] for _, name in DIRECTED],
+)
 def test_a_directed_test_fails_without_its_protection(
     protection: Protection,
     name: str,
@@ -72,6 +78,7 @@ def test_a_directed_test_fails_without_its_protection(
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.soak
 def test_the_simulation_misses_each_protection_within_the_seeds_that_are_stated() -> None:
     found = simulate("--check", module="tests.simulation.ablate")
     print(found.stdout, found.stderr)

@@ -9,6 +9,7 @@ import pytest
 from django_raftsqlite.node.cluster.leader_client import LeaderClient
 from django_raftsqlite.raft.member.reads import ReadRounds
 from django_raftsqlite.raft.member.replica import Replica
+from tests.support.marks import soak
 
 from .scenario import Fault, Scenario
 from .scripted import scripted
@@ -55,7 +56,7 @@ def ask_a_deposed_leader(seed: int, nodes: int) -> str | None:
         return run(Scenario(seed, nodes, 2.0, (0.0005, 0.003), faults, clients=3, guests=0, keys=2)).violation
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", [3, soak(5)])
 def test_a_deposed_leader_gives_no_old_index_to_a_member_in_a_newer_term(nodes: int) -> None:
     for seed in SEEDS:
         assert ask_a_deposed_leader(seed, nodes) is None

@@ -56,6 +56,7 @@ MOST = 90
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("fault", [keeps_the_lineage, does_not_look, trusts_names, holds_nothing])
+@pytest.mark.soak
 def test_a_fault_of_restores_or_of_the_archive_is_found(fault: Callable[[], Any]) -> None:
     """Which seed finds it is another one whenever the sets of this process are in another order."""
     restores = fault is keeps_the_lineage

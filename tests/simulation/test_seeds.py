@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.marks import soak
+
 SEEDS = int(os.environ.get("RAFTSQLITE_SEEDS", "25"))
 ROOT = Path(__file__).parents[2]
 
@@ -40,7 +42,7 @@ def test_no_seed_of_the_simulation_violates_an_invariant() -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", ["7", "38"], ids=["any", "with damage"])
+@pytest.mark.parametrize("seed", [soak("7"), "38"], ids=["any", "with damage"])
 def test_a_seed_gives_the_same_trace_each_time_and_in_each_process(seed: str) -> None:
     traces = [re.search(r"trace (\w+), twice", simulate("--seed", seed).stdout) for _ in range(2)]
     assert None not in traces

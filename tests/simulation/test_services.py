@@ -37,6 +37,7 @@ def log_time_is_not_shared():
         (log_time_is_not_shared, "log time"),
     ],
 )
+@pytest.mark.soak
 def test_a_fault_of_a_service_is_found(fault, found):
     scenarios = (Scenario(seed, 3, 1.0, (0.002, 0.02), (RESTART,), 2, 0, 1, services=True) for seed in range(8))
     assert any(found in str(run(scenario, switched_off=fault).violation) for scenario in scenarios)

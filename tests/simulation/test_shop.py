@@ -50,6 +50,7 @@ def test_safety_does_not_rest_on_row_locks():
     ],
     ids=["row locks", "reserved ids", "lost row locks"],
 )
+@pytest.mark.soak
 def test_the_shop_misses_a_protection(scenario, switched_off, signs):
     violations = (str(run(replace(scenario, seed=seed), switched_off=switched_off).violation) for seed in range(10))
     assert any(sign in violation for violation in violations for sign in signs)

@@ -123,10 +123,13 @@ def test_the_wait_after_a_power_failure_does_not_end_for_want_of_a_leader():
         assert isinstance(error, Unavailable) and "lost power" in str(error)
 
 
+@pytest.mark.soak
 def test_a_member_that_answers_from_its_old_file_is_found_among_random_clients():
     faults = (Fault(0.3, "kill", 1, amount=0.9, lasts=0.5), Fault(1.2, "kill", 2, amount=0.9, lasts=0.5))
     scenario = Scenario(0, 3, 2.0, (0.01, 0.03), faults, clients=4, guests=0, keys=1)
     scenarios = [replace(scenario, seed=seed) for seed in range(12)]
-    assert [run(each).violation for each in scenarios[:3]] == [None] * 3
     with mock.patch.object(StartGate, "open", True):
-        assert any("has just started" in str(run(each).violation) for each in scenarios)
+        finding = next((each for each in scenarios if "has just started" in str(run(each).violation)), None)
+    assert finding is not None, "no seed finds the planted fault"
+    for each in scenarios[: max(3, finding.seed + 1)]:
+        assert run(each).violation is None, f"seed {each.seed} fails without the planted fault"

@@ -1,4 +1,4 @@
-"""Random seeds for tests. The seeds are the same in each run, except in `make soak`."""
+"""Random seeds for tests. The seeds are the same in each run, except in `.ci/rest` and `make soak`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import secrets
 import zlib
 
 SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
+FIXED = not (SOAK or os.environ.get("RAFTSQLITE_SEED"))
 
 
 def choose_seed() -> int:

@@ -15,6 +15,8 @@ RECOMMENDED = {"postgresql": POSTGRESQL, "sqlite": SQLITE}
 
 BARE: dict[str, Any] = {}
 """Only the ``ENGINE`` line, which the README does not recommend: serializable transactions and local reads."""
+BACK_TO_BARE = dict.fromkeys(POSTGRESQL)
+"""Options for a cluster of the test project that unset the project's own."""
 BY_NAME = {**RECOMMENDED, "bare": BARE}
 
 VARIABLE = "TESTPROJECT_OPTIONS"

@@ -13,6 +13,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from tests.django_suite.environment import ROOT, Environment, find_interpreter, locked, own_dependencies
+from tests.support import skips
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,7 @@ def run_tests(pair: Pair, arguments: Sequence[str], *, output: IO[str] | None = 
     environment.install([f"apsw=={pair.apsw}", f"Django=={pair.django}", *others, *extras["test-quick"]])
     # Do not pass on the variables of an enclosing pytest run.
     variables = {key: value for key, value in os.environ.items() if not key.startswith(("DJANGO_", "PYTEST_"))}
+    variables.pop(skips.VARIABLE, None)  # this environment lacks the packages of most slow tests
     return subprocess.run(
         [environment.python, "-m", "pytest", "-p", "no:cacheprovider", *arguments],
         cwd=ROOT,

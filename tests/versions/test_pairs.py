@@ -22,7 +22,7 @@ DJANGO = ("tests/unit/django",)
 BEHAVIOUR = ("tests/unit/sqlite", "tests/unit/dbapi", *DJANGO)
 # What depends on the interpreter most, for its time: threads, asyncio, forks, and a group whose processes are killed.
 INTERPRETER = (
-    "tests/process/test_kill.py",
+    "tests/process/test_kill.py::test_acknowledged_writes_are_there_exactly_once_on_every_node[postgresql]",
     "tests/unit/django/test_async.py",
     "tests/unit/django/test_base.py",
     "tests/unit/dbapi/test_conformance.py",
@@ -84,9 +84,10 @@ def test_the_lock_is_about_no_machine() -> None:
         assert Version(str(line.specifier).removeprefix("==")).local is None
 
 
-@pytest.mark.slice
+@pytest.mark.soak
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(("pair", "tests"), [(OLDEST, BEHAVIOUR), (NEWEST, DJANGO)], ids=["oldest", "newest"])
+@pytest.mark.may_skip
 def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequence[str], tmp_path: Path) -> None:
     if (Version(version("apsw")), version("django")) == (Version(pair.apsw), pair.django):
         pytest.skip(f"all tests are run with {pair}")

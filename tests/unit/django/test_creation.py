@@ -72,6 +72,7 @@ def test_parallel_workers_have_a_copy_each(tmp_path: Path) -> None:
     assert list(temporary.iterdir()) == []
 
 
+@pytest.mark.soak
 def test_spawned_workers_have_a_copy_each(tmp_path: Path) -> None:
     program = tmp_path / "spawn.py"
     program.write_text(

@@ -49,6 +49,7 @@ pytestmark = [
 Make = Callable[..., Storage]
 PAGE = Path(__file__).parents[3] / "docs" / "backup.md"
 FIRST = Path(__file__).parents[2] / "fixtures" / "format1"
+MARKS = {"azure": pytest.mark.own_target("storages")}
 numbers = count(1)
 
 
@@ -59,7 +60,7 @@ def _installed() -> None:
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param(name, marks=pytest.mark.azurite if name == "azure" else ()) for name in STORES],
+    params=[pytest.param(name, marks=MARKS.get(name, ())) for name in STORES],
 )
 def settings(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Settings]]:
     """Makes a bucket; the entry of STORAGES for it."""
@@ -150,6 +151,7 @@ def test_the_log_is_archived_there(config: NodeConfig, place: StoragePlace) -> N
         close_node(config.name)
 
 
+@pytest.mark.may_skip  # on Azure
 def test_what_the_first_release_kept_is_listed_and_restored(make: Make, config: NodeConfig, tmp_path: Path) -> None:
     """A backup, and a moment that only the archive has. Its objects have the Content-Encoding of their names."""
     storage = make()

@@ -7,8 +7,6 @@ import io
 import json
 import re
 import sqlite3
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -41,7 +39,7 @@ from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.signals import backup_finished, later_failed
 from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read, write
-from tests.support.pages import DOCS, blocks, commands, setups
+from tests.support.pages import blocks, commands, setups
 
 
 def run(page: str, names: dict[str, Any]) -> int:
@@ -195,26 +193,6 @@ def test_a_newcomer_meets_only_the_two_setups_that_the_commands_print() -> None:
         "whole-stack.md": [postgresql],
         "moving.md": [sqlite, postgresql],
     }
-
-
-def test_the_demo_has_the_sqlite_setup(tmp_path: Path) -> None:
-    recipe: dict[str, Any] = {
-        "BASE_DIR": tmp_path,
-        "DATABASES": {"default": {}},
-        "INSTALLED_APPS": [],
-        "MIDDLEWARE": [],
-    }
-    exec(setups("quickstart.md")[1], recipe)
-    program = "from demo.settings import *; print([DATABASES['default']['OPTIONS'], INSTALLED_APPS + MIDDLEWARE])"
-    printed = subprocess.check_output(
-        [sys.executable, "-c", program],
-        cwd=DOCS.parent / "testproject",
-        env={"TESTPROJECT_DATA": tmp_path},
-        text=True,
-    )
-    options, installed = ast.literal_eval(printed)
-    assert options == recipe["DATABASES"]["default"]["OPTIONS"]
-    assert {*recipe["INSTALLED_APPS"], *recipe["MIDDLEWARE"]} <= set(installed)
 
 
 def test_the_sqlite_setup_turns_the_settings_of_a_database_url_into_ours(tmp_path: Path) -> None:

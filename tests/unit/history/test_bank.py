@@ -79,6 +79,7 @@ def test_an_account_that_appears_or_vanishes_is_found() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_too_many_unknown_transfers_are_not_guessed() -> None:
     """The answer would take for ever, or be wrong."""
     history = [transfer(f"t{n}", "a", "b", 1 << n, "unknown") for n in range(30)]

@@ -273,6 +273,7 @@ def test_every_history_of_a_correct_database_passes(seed: int, operations: int, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.soak
 def test_a_fault_somewhere_in_a_long_history_is_found(fault: str) -> None:
     """Wherever it strikes."""
     planted = 0

@@ -62,6 +62,7 @@ def processor_has_fma() -> bool:
     platform.libc_ver()[0] != "glibc" or platform.machine() != "x86_64" or not processor_has_fma(),
     reason="only glibc can be told to overlook a part of the processor",
 )
+@pytest.mark.may_skip
 def test_a_processor_on_which_the_last_digit_is_another_one_is_told() -> None:
     here = answers(capabilities.mathematics())
     there = answers(elsewhere("computing.mathematics()", GLIBC_TUNABLES=WITHOUT_FMA))

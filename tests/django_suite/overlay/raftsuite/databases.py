@@ -20,8 +20,7 @@ def databases(*aliases: str) -> dict[str, dict[str, Any]]:
     if engine == ENGINES["sqlite3"]:
         return {alias: {"ENGINE": engine} for alias in aliases}
     folder = Path(os.environ["RAFTSUITE_FOLDER"])
-    names = ("isolation_level", "compatibility")
-    options = {name: value for name in names if (value := os.environ.get(f"RAFTSUITE_{name.upper()}"))}
+    options = json.loads(os.environ.get("RAFTSUITE_OPTIONS", "{}"))
     return {
         alias: {"ENGINE": engine, "NAME": str(folder / f"{alias}.sqlite3"), "OPTIONS": {**options}}
         for alias in aliases
