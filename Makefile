@@ -190,6 +190,14 @@ bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL.
 	$(if $(DQLITE),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
 	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
 
+bench-crowds: $(INSTALLED)  ## Hundreds of visitors at once, beside PostgreSQL, and two minutes of overload: PART=crowds or overload, ONLY="one row" SIZES="30 120 360".
+	$(BIN)/python -m benchmarks.crowds $(PART) $(if $(ONLY),--only '$(ONLY)') $(if $(SIZES),--sizes $(SIZES))
+
+bench-real: $(INSTALLED)  ## Requests of Oscar, Wagtail and the admin: on one node beside sqlite3, then on three hosts beside PostgreSQL. Needs root. WHEEL=file adds a release.
+	$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt
+	$(BIN)/python -m benchmarks.real $(if $(WHEEL),--wheel $(WHEEL))
+	$(BIN)/python -m benchmarks.site --real --round-trips 0.5 --seconds 6 --idle 0 $(if $(WHEEL),--wheel $(WHEEL))
+
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm
 	$(BIN)/python -m benchmarks.cache

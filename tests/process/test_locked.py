@@ -12,6 +12,7 @@ from .cluster import RemoteError, Worker, until_accepted, wait_until
 from .conftest import NewCluster
 
 
+@pytest.mark.setups("sqlite")
 def test_database_is_locked_names_the_node_the_process_the_age_and_the_first_statement(
     new_cluster: NewCluster,
 ) -> None:

@@ -33,8 +33,8 @@ class PowerFailure:
         told.write_text(json.dumps({**json.loads(told.read_text()), "boot": "an earlier one"}))
 
 
-def count(worker: Worker | ClusterNode) -> Any:
-    return worker.call("count", text="sold")
+def count(worker: Worker | ClusterNode, level: str | None = None) -> Any:
+    return worker.call("count", text="sold", level=level)
 
 
 def test_the_first_read_after_a_power_failure_sees_all_that_was_acknowledged(new_cluster: NewCluster) -> None:
@@ -71,7 +71,7 @@ def test_where_all_lost_their_power_the_first_that_is_back_serves_nothing_before
     with pytest.raises(RemoteError, match="lost power"):
         first.call("back_up", folder=str(first.folder))
     for process in (first, attached):
-        for verb, arguments in (("count", {"text": "sold"}), ("migrate", {})):
+        for verb, arguments in (("count", {"text": "sold", "level": "local"}), ("migrate", {})):
             with pytest.raises(RemoteError, match=r"lost power.*no quorum \(1 of 3") as raised:
                 process.call(verb, **arguments)
             assert (raised.value.kind, raised.value.reason) == ("Unavailable", "no quorum")
@@ -79,7 +79,7 @@ def test_where_all_lost_their_power_the_first_that_is_back_serves_nothing_before
     first.kill()
     first.start(wait=False).wait_ready()
     with pytest.raises(RemoteError, match="lost power"):
-        count(first)
+        count(first, "local")
     for node in others:
         node.start(wait=False)
     for process in (first, attached, *others):
@@ -88,7 +88,7 @@ def test_where_all_lost_their_power_the_first_that_is_back_serves_nothing_before
     for node in cluster:
         node.kill()
     first.start()
-    assert count(first) == ROWS
+    assert count(first, "local") == ROWS
 
 
 def test_a_member_whose_file_was_whole_when_all_lost_their_power_is_read_at_once(new_cluster: NewCluster) -> None:
@@ -99,4 +99,4 @@ def test_a_member_whose_file_was_whole_when_all_lost_their_power_is_read_at_once
     for failure in [PowerFailure(node) for node in cluster]:
         failure.strike()
     cluster[0].start()
-    assert count(cluster[0]) == 1
+    assert count(cluster[0], "local") == 1

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.deadlines import scaled
 from tests.support.marks import soak
 
 from .chaos import Record
@@ -331,7 +332,7 @@ def check(record: Record, nodes: list[ClusterNode]) -> None:
 
 def test_guests_of_a_host_that_stands_still_are_told_which_process_it_is(new_cluster: NewCluster) -> None:
     """In time, in autocommit and in a transaction; a write that was under way is there at most once."""
-    node = new_cluster(1)[0]
+    node = new_cluster(1, apply_timeout=scaled(2))[0]  # at read committed, a write may wait that much longer
     node.start()
     node.call("migrate", wait=60)
     node.call("open_accounts", number=1)

@@ -9,11 +9,14 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support import setups
 from tests.support.deadlines import scaled
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -31,6 +34,7 @@ django.setup()
 for _name in _environment:
     del os.environ[_name]  # read by now, and nothing for the processes that other tests start
 
+from django.core.management import call_command  # noqa: E402
 from django.db import connection, connections  # noqa: E402
 from django.test.utils import setup_databases, teardown_databases  # noqa: E402
 
@@ -42,6 +46,43 @@ def _test_database() -> Iterator[None]:
     old_config = setup_databases(verbosity=0, interactive=False, serialized_aliases=set())
     yield
     teardown_databases(old_config, verbosity=0)
+
+
+@contextmanager
+def _as_default(settings: dict[str, Any]) -> Iterator[None]:
+    """Give the default alias these settings, in this thread and in new ones."""
+    usual = connections["default"]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(connections.settings, "default", settings)
+        del connections["default"]
+        try:
+            yield
+        finally:
+            connection.close()
+            connections["default"] = usual
+
+
+@pytest.fixture(scope="session")
+def _settings_of(_test_database: None) -> Callable[[str], dict[str, Any]]:
+    """Gives the settings of a migrated test database in another setup. The schemas of the setups differ."""
+
+    @cache
+    def make(name: str) -> dict[str, Any]:
+        path, options = f"{_data}/test_{name}.sqlite3", {**setups.BY_NAME[name]}
+        settings = {**connection.settings_dict, "NAME": path, "OPTIONS": options}
+        with _as_default(settings):
+            call_command("migrate", verbosity=0)
+        return settings
+
+    return make
+
+
+@pytest.fixture(autouse=True)
+def _chosen_setup(request: pytest.FixtureRequest, setup_name: str) -> Iterator[None]:
+    """Applies the mark `setups` to the fixture `database`."""
+    is_other = setup_name != "postgresql" and "database" in request.fixturenames
+    with _as_default(request.getfixturevalue("_settings_of")(setup_name)) if is_other else nullcontext():
+        yield
 
 
 @pytest.fixture
