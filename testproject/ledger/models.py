@@ -24,7 +24,7 @@ class Event(models.Model):
     The text is not declared unique: a write that is applied twice must show as two rows, not as an error.
     """
 
-    text = models.CharField(max_length=80, db_index=True)
+    text = models.TextField(db_index=True)
     created = models.DateTimeField(auto_now_add=True)
 
     class Meta:

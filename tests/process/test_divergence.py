@@ -20,6 +20,9 @@ from .chaos import Chaos
 from .cluster import ROOT, TESTPROJECT, ClusterNode, RemoteError, node_environment, wait_until
 from .conftest import NewCluster
 
+PLAIN_SQLITE = pytest.mark.setups("sqlite")
+"""For statements that other programs cannot run on a table whose index needs the function of "collation"."""
+
 
 def raft(node: ClusterNode, *arguments: str) -> subprocess.CompletedProcess[str]:
     """``manage.py raft`` beside a node's processes."""
@@ -125,6 +128,7 @@ def test_a_damaged_byte_is_found_by_raft_verify_and_heals_while_the_others_write
 
 
 @pytest.mark.timeout(180)
+@PLAIN_SQLITE
 def test_every_process_of_a_node_refuses_while_it_is_suspect_and_sees_the_sound_file_afterwards(
     new_cluster: NewCluster,
 ) -> None:
@@ -212,6 +216,7 @@ def test_what_another_program_wrote_to_the_file_of_a_killed_node_is_found(new_cl
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("end", ["stop", "kill"])
+@PLAIN_SQLITE
 def test_the_files_of_all_members_may_be_looked_at_while_none_of_them_runs(new_cluster: NewCluster, end: str) -> None:
     cluster = new_cluster()
     cluster.start()
@@ -253,6 +258,7 @@ def test_a_node_that_was_killed_and_left_alone_is_sound(new_cluster: NewCluster)
 
 
 @pytest.mark.timeout(120)
+@PLAIN_SQLITE
 def test_all_processes_of_a_single_node_see_what_was_edited_and_what_took_the_place_of_its_file(
     new_cluster: NewCluster,
 ) -> None:

@@ -13,7 +13,7 @@ class Migration(migrations.Migration):
             name="Event",
             fields=[
                 ("id", models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name="ID")),
-                ("text", models.CharField(db_index=True, max_length=80)),
+                ("text", models.TextField(db_index=True)),
                 ("created", models.DateTimeField(auto_now_add=True)),
             ],
             options={

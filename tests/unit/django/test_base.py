@@ -38,7 +38,7 @@ from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "bare")]
 
 
 def texts() -> list[str]:
@@ -144,6 +144,7 @@ def test_transactions_may_be_managed_by_hand(elsewhere) -> None:
     assert elsewhere(texts) == ["kept"]
 
 
+@pytest.mark.setups("sqlite")
 def test_a_transaction_that_only_reads_never_takes_the_lease(elsewhere) -> None:
     Event.objects.create(text="one")
     with transaction.atomic():
@@ -331,6 +332,7 @@ def test_a_conflict_met_while_an_inner_block_is_undone_is_told_as_one(
 # Errors ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.setups("sqlite")
 def test_a_conflict_reaches_the_application_as_its_own_class(elsewhere) -> None:
     """Something the transaction read has changed before its first write: it can only be run again."""
     account = Account.objects.create(name="a", balance=1)
@@ -546,6 +548,7 @@ def test_aliases_with_one_name_share_one_node() -> None:
         second.close()
 
 
+@pytest.mark.setups("sqlite")
 def test_a_block_of_leader_reads_waits_for_the_read_index(monkeypatch) -> None:
     node = open_node(configure("default", connection.settings_dict).node)
     asked = []

@@ -15,7 +15,7 @@ from ledger.models import Account, Event
 from django_raftsqlite import LeaseTimeout, TransactionConflict, concurrent, retry
 from django_raftsqlite.configuration import configure
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("sqlite")]
 
 
 def events():

@@ -15,6 +15,8 @@ from django.test.utils import CaptureQueriesContext
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
 from django_raftsqlite.migrating.reporting import announcer
 
+pytestmark = pytest.mark.setups("postgresql", "sqlite")
+
 TABLES = ["place_row", "place_owner", "place_other"]
 
 
@@ -109,6 +111,7 @@ def test_a_migration_may_create_again_what_a_rebuild_would_have_dropped(state, e
     assert sql("SELECT * FROM place_other") == []
 
 
+@pytest.mark.setups("sqlite")
 def test_a_rebuild_names_what_it_drops_but_not_the_indexes_that_it_renames(state, caplog) -> None:
     extras = [
         "CREATE INDEX by_name ON place_row (name)",
@@ -190,6 +193,7 @@ def test_old_rows_keep_their_value_when_the_field_with_the_default_changes(large
     assert (stored_default(), sql("SELECT DISTINCT new FROM place_row")) == (stored, [(5,)])
 
 
+@pytest.mark.setups("sqlite")
 def test_a_check_that_reads_the_clock_fails_the_migration_and_not_each_later_write(state) -> None:
     state = migrate(state, migrations.AddField("row", "placed", models.DateTimeField(db_default="2020-01-02T03:04Z")))
     with pytest.raises(OperationalError, match="non-deterministic"):
@@ -255,6 +259,7 @@ def test_without_the_lock_a_migration_that_another_process_has_applied_is_rolled
     assert sql("SELECT count(*) FROM place_other") == [(1,)]
 
 
+@pytest.mark.setups("sqlite")
 def test_a_column_with_values_is_named_before_a_rebuild_drops_it(state) -> None:
     state = migrate(state, migrations.SeparateDatabaseAndState([], [migrations.RemoveField("row", "name")]))
     heard = []

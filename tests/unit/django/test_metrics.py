@@ -88,6 +88,7 @@ def test_a_node_that_cannot_be_asked_is_down_and_has_no_other_figure(
     assert samples() == {UP: {ALIAS: 0}}
 
 
+@pytest.mark.setups("sqlite")
 def test_a_conflict_and_a_rebase_are_counted(database: Any, elsewhere: Any) -> None:
     from ledger.models import Event
 

@@ -56,6 +56,7 @@ class Numbers(models.Field):
         (migrations.RunSQL("INSERT INTO django_migrations (app) VALUES (NULL)"), IntegrityError, None),
     ],
 )
+@pytest.mark.setups("sqlite")
 def test_only_sql_that_sqlite_does_not_understand_gets_the_advice(database, operation, kind, advice) -> None:
     migration = migrations.Migration("0001_raw", "shop")
     migration.operations = [operation]

@@ -249,6 +249,7 @@ def compare_a_history(make: Generator, both) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.setups("sqlite")
 def test_random_migrations_leave_the_same_rows_indexes_and_refusals_as_on_the_built_in_backend(both) -> None:
     rng, theirs, ours = random.Random(choose_seed()), Rebuilds(), Rebuilds()
     with both[0].execute_wrapper(theirs), both[1].execute_wrapper(ours):

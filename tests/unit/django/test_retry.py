@@ -68,6 +68,7 @@ def test_a_function_is_run_again_and_gives_its_value() -> None:
     assert list(Event.objects.values_list("text", flat=True)) == ["ab"]
 
 
+@pytest.mark.setups("sqlite")
 def test_a_real_conflict_ends_well_when_it_is_run_again(account: Account, elsewhere) -> None:
     """get and save, without a lock, while others change the row."""
     runs = []
@@ -115,6 +116,7 @@ def test_what_is_retried_can_be_chosen() -> None:
         write()
 
 
+@pytest.mark.setups("sqlite")
 def test_sixteen_threads_that_read_and_write_lose_nothing(account: Account) -> None:
     """The read-modify-write loop that plain SQLite fails at."""
     failures: list[BaseException] = []

@@ -21,7 +21,7 @@ from ledger.models import Account, Event
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.process import ProcessNode
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "sqlite")]
 
 OWN_TABLES = {"_raftsqlite_state", "_raftsqlite_origin", "_raftsqlite_outcome"}
 
