@@ -13,8 +13,9 @@ import random
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
@@ -140,15 +141,14 @@ class Listener:
     def wait(self, timeout: float | None = None) -> Notice | None:
         """Return the next notice; None when ``timeout`` seconds have passed."""
         deadline = inf if timeout is None else monotonic() + timeout
-        while True:
-            notifier = _notifier(self._using)
-            wakeups = notifier.wakeups
-            if not self._read:
+        while not self._read:
+            with _notifier(self._using)._subscribe(self._channels) as subscription:
                 self._read, self._place = self._read_page()
-            if self._read:
-                return self._read.popleft()
-            if not notifier.wait(wakeups, deadline):
-                return None
+                if not self._read:
+                    with self._skipping(subscription):
+                        if not subscription.wait(deadline):
+                            return None
+        return self._read.popleft()
 
     def __iter__(self) -> Iterator[Notice]:
         while True:
@@ -163,14 +163,22 @@ class Listener:
 
     async def __anext__(self) -> Notice:
         """Return the next notice. A call that is cancelled, as by a timeout, loses none."""
-        while True:
-            notifier = _notifier(self._using)
-            wakeups = notifier.wakeups
-            if not self._read:
+        while not self._read:
+            with _notifier(self._using)._subscribe(self._channels) as subscription:
                 self._read, self._place = await asyncio.to_thread(self._read_page)
-            if self._read:
-                return self._read.popleft()
-            await notifier.wait_async(wakeups)
+                if not self._read:
+                    with self._skipping(subscription):
+                        await subscription.wait_async()
+        return self._read.popleft()
+
+    @contextmanager
+    def _skipping(self, subscription: _Subscription) -> Iterator[None]:
+        """Move past the notices that other channels get during a wait. Their deletion must not look like a loss."""
+        try:
+            yield
+        finally:
+            if (passed := subscription.passed) is not None and passed.lineage == self._place.lineage:
+                self._place = max(self._place, passed)
 
     def _read_page(self) -> tuple[deque[Notice], _Place]:
         """Return the next notices, and the place after them. It changes nothing, so a cancelled task loses none."""
@@ -180,7 +188,7 @@ class Listener:
             restored = newest.lineage != last.lineage
             if not restored and newest.number <= last.number:  # the place may be from a node that is ahead
                 return deque(), last
-            if restored or connection.execute("SELECT min(id) FROM raftsqlite_notices").get > last.number + 1:
+            if restored or _has_gap(connection, last):
                 return deque([Notice(self._channels[0], None, str(newest), missed=True)]), newest
             marks = ", ".join("?" * len(self._channels))
             rows: Any = connection.execute(
@@ -237,58 +245,105 @@ def _read_newest(connection: SQLiteConnection) -> _Place:
     return _Place(lineage, rows[0][0] or 0)
 
 
+def _read_channels(connection: SQLiteConnection, last: _Place | None, newest: _Place) -> set[str] | None:
+    """Return the channels of the notices after ``last``, or None if some of those notices may be gone."""
+    if last is None or last.lineage != newest.lineage or last.number > newest.number or _has_gap(connection, last):
+        return None
+    rows: Any = connection.execute("SELECT DISTINCT channel FROM raftsqlite_notices WHERE id > ?", (last.number,))
+    return {channel for (channel,) in rows}
+
+
+def _has_gap(connection: SQLiteConnection, last: _Place) -> bool:
+    return bool(connection.execute("SELECT min(id) FROM raftsqlite_notices").get > last.number + 1)
+
+
+class _Subscription:
+    """One wait for a notice on some channels, or on any if there are none. The notifier's thread ends it.
+
+    From the subscription's beginning up to the place ``passed``, all notices were for other channels.
+    """
+
+    def __init__(self, channels: tuple[str, ...], need_thread: Callable[[], None]) -> None:
+        self._channels = channels
+        self._need_thread = need_thread
+        self._woken = threading.Event()
+        self._wake_task: Callable[[], object] = lambda: None
+        self.passed: _Place | None = None
+
+    def offer(self, channels: set[str] | None, newest: _Place) -> None:
+        """Wake the waiter if the new notices up to ``newest``, which are on ``channels``, may concern it."""
+        if self._woken.is_set():
+            return
+        if channels is not None and self._channels and channels.isdisjoint(self._channels):
+            self.passed = newest
+            return
+        self._woken.set()
+        with suppress(RuntimeError):  # the loop is closed, and its task with it
+            self._wake_task()
+
+    def wait(self, deadline: float) -> bool:
+        """Wait to be woken. Return False when the time is up."""
+        while not self._woken.is_set():
+            self._need_thread()
+            if (left := deadline - monotonic()) <= 0:
+                return False
+            self._woken.wait(min(left, PATIENCE))
+        return True
+
+    async def wait_async(self) -> None:
+        """Wait to be woken, in a task."""
+        event = asyncio.Event()
+        self._wake_task = partial(asyncio.get_running_loop().call_soon_threadsafe, event.set)
+        while not self._woken.is_set():
+            self._need_thread()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PATIENCE):
+                    await event.wait()
+
+
 class Notifier:
-    """Wakes this process's listeners when there may be a new notice.
+    """Wakes those of this process's listeners whose channels may have a new notice.
 
     Its thread waits for log entries, checks for a newer notice at most every :data:`PAUSE` seconds, and ends after a
-    while without listeners. ``wakeups`` counts the wake-ups, and ``_changed`` guards the shared state.
+    while without listeners. ``wakeups`` counts the checks that found one, and ``_mutex`` guards the shared state.
     """
 
     def __init__(self, using: str) -> None:
         self._using = using
-        self._changed = threading.Condition()
-        self._tasks: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
+        self._mutex = threading.RLock()  # the garbage collector may end a task's subscription in any thread
+        self._subscriptions: set[_Subscription] = set()
         self._waited = 0.0
         self._running = False
         self.wakeups = 0
 
     def wait(self, wakeups: int, deadline: float) -> bool:
         """Wait until the count of wake-ups is no longer ``wakeups``. Return False when the time is up."""
-        with self._changed:
-            while self.wakeups == wakeups:
-                self._need_thread()
-                left = deadline - monotonic()
-                if left <= 0:
-                    return False
-                self._changed.wait(min(left, PATIENCE))
-        return True
+        with self._subscribe(()) as subscription:
+            return self.wakeups != wakeups or subscription.wait(deadline)
 
     async def wait_async(self, wakeups: int) -> None:
         """Wait as :meth:`wait` does, but in a task and without a deadline."""
-        event = asyncio.Event()
-        entry = asyncio.get_running_loop(), event
-        while True:
-            with self._changed:
-                if self.wakeups != wakeups:
-                    return
-                self._need_thread()
-                if entry not in self._tasks:
-                    self._tasks.append(entry)
-            try:
-                async with asyncio.timeout(PATIENCE):
-                    await event.wait()
-            except TimeoutError:
-                pass
-            finally:
-                with self._changed:
-                    if entry in self._tasks:
-                        self._tasks.remove(entry)
+        with self._subscribe(()) as subscription:
+            if self.wakeups == wakeups:
+                await subscription.wait_async()
+
+    @contextmanager
+    def _subscribe(self, channels: tuple[str, ...]) -> Iterator[_Subscription]:
+        subscription = _Subscription(channels, self._need_thread)
+        try:
+            with self._mutex:
+                self._subscriptions.add(subscription)
+            yield subscription
+        finally:
+            with self._mutex:
+                self._subscriptions.discard(subscription)
 
     def _need_thread(self) -> None:
-        self._waited = monotonic()
-        if not self._running:
-            start_thread(threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True))
-            self._running = True
+        with self._mutex:
+            self._waited = monotonic()
+            if not self._running:
+                start_thread(threading.Thread(target=self._watch, name="raftsqlite-notices", daemon=True))
+                self._running = True
 
     @outlives_shortages
     def _watch(self) -> None:
@@ -296,30 +351,26 @@ class Notifier:
         index = 0
         while True:
             try:
-                newest = _newest(self._using)
-                if newest != seen:
-                    self._wake()
-                    seen = newest
+                with _reader(self._using) as connection:
+                    if (newest := _read_newest(connection)) != seen:
+                        self._wake(_read_channels(connection, seen, newest), newest)
+                        seen = newest
                 time.sleep(PAUSE)
                 index = gateway(self._using).wait_for_entry(index, timeout=PATIENCE)
             except Exception as error:  # without this thread, listeners would never wake up
                 logger.warning("cannot read notices from the database %r, retrying: %s", self._using, error)
                 time.sleep(1.0)
-            with self._changed:
+            with self._mutex:
                 if monotonic() - self._waited > 3 * PATIENCE:
                     self._running = False
                     return
 
-    def _wake(self) -> None:
-        with self._changed:
+    def _wake(self, channels: set[str] | None, newest: _Place) -> None:
+        with self._mutex:
             self.wakeups += 1
-            self._changed.notify_all()
-            tasks, self._tasks = self._tasks, []
-        for loop, event in tasks:
-            try:
-                loop.call_soon_threadsafe(event.set)
-            except RuntimeError:  # the loop is closed, and its task with it
-                continue
+            subscriptions = tuple(self._subscriptions)
+        for subscription in subscriptions:
+            subscription.offer(channels, newest)
 
 
 class Bell(Notifier):

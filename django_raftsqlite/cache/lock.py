@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import random
 import secrets
 import threading
 import time
@@ -13,6 +15,7 @@ from hashlib import blake2b
 from math import inf
 from types import TracebackType
 from typing import Any
+from weakref import WeakValueDictionary
 
 from django.db import Error, NotSupportedError, OperationalError
 from django.utils.encoding import force_bytes
@@ -25,6 +28,12 @@ from .statements import ADD, EXTEND, RELEASE, RENEW, Asked
 from .values import MISSING
 
 logger = logging.getLogger("django_raftsqlite.cache")
+
+POLLERS = 4
+"""However many wait for one lock in a process, together they try it only as often as this many would."""
+
+_waiters: WeakValueDictionary[tuple[str, str], set[object]] = WeakValueDictionary()
+os.register_at_fork(after_in_child=_waiters.clear)
 
 
 class Lock:
@@ -107,8 +116,15 @@ class Lock:
         limit = self.blocking_timeout if limit is None else limit
         deadline = inf if limit is None else uptime() + limit * 1000
         yield 0.0
-        while (self.blocking if blocking is None else blocking) and (left := deadline - uptime()) > 0:
-            yield min(self.sleep if sleep is None else sleep, left / 1000)
+        sleep = self.sleep if sleep is None else sleep
+        me, waiters = object(), _waiters.setdefault((self._cache._alias, self.name), set())
+        try:
+            waiters.add(me)
+            while (self.blocking if blocking is None else blocking) and (left := deadline - uptime()) > 0:
+                stretch = max(len(waiters) / POLLERS, 1)
+                yield min(sleep * random.uniform(1, 2 * stretch - 1), left / 1000)
+        finally:
+            waiters.discard(me)
 
     def _try(self, mine: int, cancelled: threading.Event) -> bool:
         if self._cache._look(self.name)[0] is not None:  # a local read costs the cluster nothing

@@ -16,7 +16,7 @@ from ..common.clock import monotonic
 from ..common.shortages import outlives_shortages, start_thread
 from ..gateway import Gateway
 from .outbox import Outbox
-from .table import AFTER, NEWEST, TABLE, Kind, Row
+from .table import AFTER, MEMBERS, NEWEST, TABLE, Kind, Row
 
 logger = logging.getLogger("django_raftsqlite.channels")
 
@@ -75,12 +75,11 @@ class Inbox:
         self._reading = threading.Lock()
         self._queues: dict[str, _Queue] = {}
         self._groups: dict[str, dict[str, _Membership]] = {}
-        self._named: set[str] = set()
+        self._named: dict[str, object] = {}  # the marks of the named channels
         self._due: set[str] = set()
         self._lineage: bytes | None = None
         self._running = False
-        self.position = 0
-        """The id of the newest row that was delivered."""
+        self._position = 0  # the id of the newest row that was delivered
 
     @property
     def has_consumers(self) -> bool:
@@ -117,15 +116,19 @@ class Inbox:
             queue.expire(queue.read)
             return queue.messages.popleft()[1] if queue.messages else None
 
-    async def wait(self, channel: str, position: int | None = None) -> None:
-        """Wait until a channel may have a message. A named channel gives the ``position`` at which it last looked."""
+    def mark(self, channel: str) -> object:
+        """Follow a named channel. Return an object that is replaced whenever the channel may have a new message."""
+        with self._mutex:
+            self._queue(channel)
+            return self._named.setdefault(channel, object())
+
+    async def wait(self, channel: str, mark: object = None) -> None:
+        """Wait until a channel may have a message. A named channel gives its ``mark`` from before it last looked."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         with self._mutex:
             queue = self._queue(channel)
-            if queue.messages or position not in (None, self.position):
+            if queue.messages or mark is not self._named.get(channel):
                 return
-            if position is not None:
-                self._named.add(channel)
             queue.waiters.append(waiter)
         try:
             await waiter
@@ -158,15 +161,18 @@ class Inbox:
             if lineage != self._lineage:  # the first look, or a restore has turned the ids back
                 newest = reader.execute(NEWEST).get if exists else 0
                 with self._mutex:
-                    self._lineage, self.position = lineage, newest
-                    self._due |= self._named
+                    self._lineage, self._position = lineage, newest
+                    self._due.update(self._named)
             elif exists:
                 log_time = None
-                for row in map(Row._make, reader.execute(AFTER, (self.position,))):
+                for row in map(Row._make, reader.execute(AFTER, (self._position,))):
                     log_time = log_time or self._node.log_time()
+                    to_named = row.kind == Kind.GROUP and self._named
+                    members = reader.execute(MEMBERS, (row.target,)).fetchall() if to_named else []
                     with self._mutex:
+                        self._due.update(str(name) for (name,) in members)
                         self._deliver(row, (row.expires - log_time) / 1000)
-                        self.position = row.id
+                        self._position = row.id
         self._wake()
 
     def _deliver(self, row: Row, seconds: float) -> None:
@@ -177,7 +183,6 @@ class Inbox:
         elif row.kind == Kind.DIRECT and row.target in self._named:
             self._due.add(row.target)
         elif row.kind == Kind.GROUP:
-            self._due |= self._named
             number = self._outbox.own_number(row.detail)
             taken = [
                 self._offer(channel, now, seconds, row.body)
@@ -222,6 +227,8 @@ class Inbox:
         by_loop = defaultdict(list)
         with self._mutex:
             for channel in self._due & self._queues.keys():
+                if channel in self._named:
+                    self._named[channel] = object()
                 for waiter in self._queues[channel].waiters:
                     by_loop[waiter.get_loop()].append(waiter)
             self._due.clear()
@@ -253,7 +260,7 @@ class Inbox:
                 queue.expire(now)
                 if not queue.messages and not queue.waiters and now - queue.read >= SWEEP_INTERVAL_SECONDS:
                     del self._queues[channel]
-                    self._named.discard(channel)
+                    self._named.pop(channel, None)
             for group, members in list(self._groups.items()):
                 for channel in [channel for channel, member in members.items() if member.expires <= now]:
                     del members[channel]

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 import msgpack
 from channels.exceptions import ChannelFull, MessageTooLarge
@@ -109,6 +110,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         self.group_expiry = group_expiry
         self._opened: _Process | None = None
         self._mutex = threading.Lock()
+        self._receiving: WeakValueDictionary[tuple[object, ...], asyncio.Lock] = WeakValueDictionary()
 
     async def new_channel(self, prefix: str = "specific") -> str:
         """Return the name of a new channel, which only this process can receive from."""
@@ -135,17 +137,19 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         process, named = self._process(), "!" not in channel
         if not named and not process.inbox.owns(channel):  # channels_redis raises the same class
             raise AssertionError(f"only the process whose new_channel() returned {channel!r} can receive from it")
-        while (body := process.inbox.pop(channel)) is None:
-            if not named:
-                await process.inbox.wait(channel)
-                continue
-            position = process.inbox.position
-            try:
-                if not await self._run(process.threads, self._take, process, channel):
-                    await process.inbox.wait(channel, position)
-            except OperationalError as error:  # `runworker` would end
-                logger.warning("cannot receive from the channel %s, retrying: %s", channel, error)
-                await asyncio.sleep(SWEEP_INTERVAL_SECONDS)
+        # One task at a time waits for a channel, or all of them would try to take each message.
+        async with self._receiving.setdefault((process, asyncio.get_running_loop(), channel), asyncio.Lock()):
+            while (body := process.inbox.pop(channel)) is None:
+                if not named:
+                    await process.inbox.wait(channel)
+                    continue
+                mark = process.inbox.mark(channel)
+                try:
+                    if not await self._run(process.threads, self._take, process, channel):
+                        await process.inbox.wait(channel, mark)
+                except OperationalError as error:  # `runworker` would end
+                    logger.warning("cannot receive from the channel %s, retrying: %s", channel, error)
+                    await asyncio.sleep(SWEEP_INTERVAL_SECONDS)
         message: Message = msgpack.unpackb(body, strict_map_key=False, unicode_errors="surrogatepass")
         return message
 

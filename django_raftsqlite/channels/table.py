@@ -56,6 +56,7 @@ TAKE_AS_MEMBER = f"UPDATE {NAME} SET taken = ?1 WHERE id = ?2 AND taken < ?1"
 
 NEWEST = f"SELECT coalesce(max(id), 0) FROM {NAME}"
 AFTER = f"SELECT id, kind, target, detail, expires, body FROM {NAME} WHERE id > ? ORDER BY id"
+MEMBERS = f"SELECT detail FROM {NAME} WHERE target = ? AND kind = {Kind.MEMBER}"
 UNREAD = f"""SELECT count(*) FROM {NAME} WHERE target = ? AND kind = {Kind.DIRECT} AND expires > ?
     AND detail NOT IN (SELECT value FROM json_each(?))"""
 NEXT = f"""

@@ -10,7 +10,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NoReturn
 
 from ..common.clock import boottime, monotonic
@@ -26,7 +26,7 @@ from ..sqlite.replay.locks import (
     Claim,
     LockAction,
     LockRequest,
-    read_claims,
+    read_ahead,
     read_left,
 )
 from .batches import flush_fenced
@@ -41,6 +41,9 @@ REQUEST_INTERVAL_SECONDS = 1.0
 
 SHORTEST_LOOK, LONGEST_LOOK = 0.002, 0.05
 """The shortest and longest interval, in seconds, at which a waiter polls the lock's queue in this node's file."""
+
+CANCEL_SECONDS = 0.5
+"""The most seconds until a waiter that does not poll notices that its wait was cancelled."""
 
 REQUEST_TIMEOUT_SECONDS = 60.0
 """Seconds that a lock request may wait for the transaction that holds the write lease, before being sent again."""
@@ -245,10 +248,50 @@ def take(
         raise
 
 
-class _Line:
-    """A waiter's place in a lock's queue. The waiter polls this node's file, which costs the cluster nothing.
+class _Waiters:
+    """This process's waiters for each lock, by their numbers in its queue. Any thread may call the methods."""
 
-    A request is sent only to renew the place, on reaching the front, or if the owner ahead may have died.
+    def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        """Begin without waiters, as a forked child must."""
+        self._mutex = threading.Lock()
+        self._queues: dict[object, dict[int, threading.Event]] = {}
+
+    @contextlib.contextmanager
+    def join(self, lock: object, number: int) -> Iterator[threading.Event]:
+        """Be a waiter during the block. The event is set while no other waiter of this process is ahead."""
+        first = threading.Event()
+        try:
+            with self._changing(lock) as queue:
+                queue[number] = first
+            yield first
+        finally:
+            with self._changing(lock) as queue:
+                queue.pop(number, None)
+
+    @contextlib.contextmanager
+    def _changing(self, lock: object) -> Iterator[dict[int, threading.Event]]:
+        with self._mutex:
+            if queue := self._queues.setdefault(lock, {}):
+                queue[min(queue)].clear()
+            yield queue
+            if queue:
+                queue[min(queue)].set()
+            else:
+                del self._queues[lock]
+
+
+_waiters = _Waiters()
+os.register_at_fork(after_in_child=_waiters.forget)
+
+
+class _Line:
+    """A waiter's place in a lock's queue. It is read from this node's file, which costs the cluster nothing.
+
+    A request is sent only to renew the place, on reaching the front, or if the owner ahead may have died. Only the
+    first waiter of a process polls the file. The others sleep until they are first, or until a request may be due.
     """
 
     def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: threading.Event) -> None:
@@ -257,7 +300,7 @@ class _Line:
         self._deadline = deadline
         self._given_up = given_up
         self._ahead: Claim | None = None
-        self._since = 0.0
+        self._overdue = 0.0  # when the owner ahead will be late with its renewal
 
     @property
     def left(self) -> float:
@@ -267,28 +310,37 @@ class _Line:
     def wait(self) -> bool:
         """Wait until the lock should be requested again, and return True. Return False on timeout or cancellation."""
         asked, pause = monotonic(), SHORTEST_LOOK
-        while self.left > 0:
-            ahead = self._look()
-            now = monotonic()
-            if ahead is None:
-                return True
-            if ahead != self._ahead:
-                self._ahead, self._since = ahead, now
-            every = self._request.lease / 1000 / RENEWALS
-            if now - self._since > ahead.lease / 1000 * OVERDUE_SHARE:
-                every = min(every, REQUEST_INTERVAL_SECONDS)
-            if now - asked > every:
-                return True
-            self._given_up.wait(min(pause, self.left))
-            pause = min(pause * 1.5, LONGEST_LOOK)
+        if self.left <= 0:
+            return False
+        if (number := self._look()) is None:
+            return True
+        with _waiters.join((self._node, self._request.name), number) as first:
+            while self.left > 0:
+                due = min(
+                    asked + self._request.lease / 1000 / RENEWALS,
+                    max(self._overdue, asked + REQUEST_INTERVAL_SECONDS),
+                )
+                if monotonic() >= due:
+                    return True
+                if first.is_set():
+                    self._given_up.wait(min(pause, self.left))
+                    pause = min(pause * 1.5, LONGEST_LOOK)
+                while not first.is_set() and (left := min(due - monotonic(), self.left)) > 0:
+                    first.wait(min(left, CANCEL_SECONDS))
+                if self.left > 0 and self._look() is None:
+                    return True
         return False
 
-    def _look(self) -> Claim | None:
-        """Return the claim of the holder or waiter directly ahead in the lock's queue, or None if there is none."""
+    def _look(self) -> int | None:
+        """Note the claim directly ahead. Return this waiter's number in the queue, or None if nobody is ahead."""
         with borrowed(self._node.readers) as reader:
-            claims = read_claims(reader, self._request.name)
-        place = next((place for place, claim in enumerate(claims) if claim.owner == self._request.owner), 0)
-        return claims[place - 1] if place else None
+            found = read_ahead(reader, self._request)
+        if found is None:
+            return None
+        number, ahead = found
+        if ahead != self._ahead:
+            self._ahead, self._overdue = ahead, monotonic() + ahead.lease / 1000 * OVERDUE_SHARE
+        return number
 
 
 def _send(node: Node, request: LockRequest, timeout: float, claim: bytes | None = None) -> tuple[int, str]:

@@ -25,12 +25,13 @@ from django.utils import timezone
 from ..common.clock import monotonic
 from ..consistency import reads
 from ..errors import LockLost, WriteAborted
-from ..gateway import begin_request, end_request, gateway, installed_release, is_outdated
+from ..gateway import NodeConfig, begin_request, end_request, gateway, installed_release, is_outdated
 from ..gateway.connections import serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
 from .only import check_lease
+from .pacing import is_due
 from .signals import WorkerSignals
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ POLL_SECONDS = 1.0
 """The time after which an idle worker polls without a new write, since a deferred task may be due."""
 PAUSE = 0.02, 0.1
 """The range of the random pause between two polls, in seconds, so that workers do not all poll at once."""
+LONGEST_PAUSE_SECONDS = 1.0
+"""The limit of the pause, which grows while the machine's other workers poll the same queues."""
 ATTEMPTS = 5
 LOST = " was lost while it ran this task."
 """Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
@@ -170,6 +173,7 @@ class Worker:
         from django_tasks_db.models import DBTaskResult  # noqa: PLC0415 - needs the app
 
         self._tasks = DBTaskResult.objects.using(using).filter(backend_name=backend)
+        self._backend = backend
         self._queues = queues
         self._excluded = excluded
         self._attempts = attempts
@@ -227,7 +231,9 @@ class Worker:
             index = node.wait_for_entry(
                 0, timeout=POLL_SECONDS
             )  # at once, unless another process takes over the node
-            if monotonic() - self._orphans_checked > self._lease:
+            if monotonic() - self._orphans_checked > self._lease and (
+                self._batch or is_due(node.config, f"orphans of {self._backend!r}", POLL_SECONDS)
+            ):
                 self._requeue_orphans(name, held)
             task = self._claim(name, held)
             if task is not None:
@@ -239,7 +245,14 @@ class Worker:
                 return
             else:
                 node.wait_for_entry(index, timeout=POLL_SECONDS)
-                self._stopped(random.uniform(*PAUSE))
+                self._pause(node.config)
+
+    def _pause(self, config: NodeConfig) -> None:
+        """Wait until this worker may poll. Otherwise all idle workers would try to claim each new task."""
+        shortest, longest = PAUSE
+        poll = repr((self._backend, sorted(self._queues), sorted(self._excluded)))
+        while not self._stopped(random.uniform(shortest, longest)) and not is_due(config, poll, shortest):
+            longest = min(longest * 1.5, LONGEST_PAUSE_SECONDS)
 
     def _ready(self) -> DBTaskResultQuerySet:
         ready = self._tasks.ready().exclude(queue_name__in=self._excluded)

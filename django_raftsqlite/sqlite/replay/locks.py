@@ -346,12 +346,29 @@ def load_known(connection: apsw.Connection) -> LockState:
 
 def read_claims(connection: apsw.Connection, name: str | None = None) -> list[Claim]:
     """Read the holder and then the waiters of the lock ``name``, or of all locks, including those that expired."""
-    if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TABLE,)).fetchall():
+    if not _has_table(connection):
         return []  # the table is created with the first lock
     rows: Any = connection.execute(
         f"SELECT * FROM {_TABLE} WHERE ? IS NULL OR name = ? ORDER BY name, held DESC, number", (name, name)
     )
     return [Claim(name, number, bool(held), *rest) for name, number, held, *rest in rows]
+
+
+def read_ahead(connection: apsw.Connection, request: LockRequest) -> tuple[int, Claim] | None:
+    """Read a waiter's number, and the claim directly ahead of it. Return None if it is first, or does not wait."""
+    if not _has_table(connection):
+        return None
+    rows: Any = connection.execute(
+        f"SELECT mine.number, ahead.* FROM {_TABLE} AS mine CROSS JOIN {_TABLE} AS ahead USING (name)"
+        " WHERE name = ? AND mine.owner = ? AND NOT mine.held AND (ahead.held OR ahead.number < mine.number)"
+        " ORDER BY ahead.held, ahead.number DESC LIMIT 1",
+        (request.name, request.owner),
+    ).fetchall()
+    return next(((mine, Claim(name, number, bool(held), *rest)) for mine, name, number, held, *rest in rows), None)
+
+
+def _has_table(connection: apsw.Connection) -> bool:
+    return bool(connection.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (_TABLE,)).fetchall())
 
 
 def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
