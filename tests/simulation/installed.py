@@ -18,6 +18,7 @@ import apsw
 import pysyncobj.syncobj as library
 
 from django_raftsqlite.common import disks, files, priority
+from django_raftsqlite.common.interruptions import Condition
 from django_raftsqlite.dbapi import cooperative, transaction
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
@@ -173,6 +174,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in ("time", "threading", "queue", "secrets"):
                 if getattr(module, name, None) is sys.modules[name]:
                     put(module, name, getattr(threads, name))
+            if getattr(module, "Condition", None) is Condition:
+                put(module, "Condition", threads.threading.Condition)
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
         for each in (holders, leases, lease_page, calls, process):
