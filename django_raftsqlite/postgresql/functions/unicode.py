@@ -1,6 +1,6 @@
 """Frozen Unicode tables: the case mappings and character classes of PostgreSQL under the locale C.UTF-8.
 
-Python's own tables change with its version, and members may run different versions. The data is read at first use.
+Python's own tables change with its version, and members may run different versions. The data is parsed at first use.
 """
 
 from __future__ import annotations
@@ -9,10 +9,16 @@ import json
 from functools import cache
 from importlib.resources import files
 
+_FILES = {
+    name: (files(__package__) / "data" / name).read_bytes()
+    for name in ("collation.txt", "stop_words.txt", "unaccent.txt", "unicode.json")
+}
+"""The data is read with the code, because an upgrade may remove or replace the files under a running node."""
+
 
 def read_data(name: str) -> str:
     """Return the text of a file in the folder ``data``."""
-    return (files(__package__) / "data" / name).read_text(encoding="utf-8")
+    return _FILES[name].decode().replace("\r\n", "\n")
 
 
 @cache
