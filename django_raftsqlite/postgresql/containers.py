@@ -11,17 +11,19 @@ from typing import Any
 
 import django.db
 from django.conf import settings
-from django.db.models import Field, JSONField, Value
+from django.db.models import DurationField, Field, JSONField, Value
 from django.db.models.expressions import Col
 from django.db.models.functions import Coalesce
 
 from .. import exceptions
+from .expressions.calls import djangos_field
 from .expressions.types import (
     MOMENTS,
     NUMBERS,
     WRAPPED,
     column_field,
     declared_field,
+    passed_on,
     rule_for,
     type_of,
     type_of_field,
@@ -41,6 +43,11 @@ def computed(function: Callable[..., Any], *arguments: Any) -> Any:
 def field_of(expression: Any) -> Any:
     """Return the field that defines the type of an expression's values, or None if Django cannot tell."""
     field = declared_field(expression)
+    # Django may have inferred these from the argument of a call such as cardinality() or date_part().
+    if type(expression) is not Col and (is_container(field) or isinstance(field, DurationField)):
+        for each in passed_on(expression):
+            if djangos_field(each) is field:
+                return field_of(each)
     return column_field(field) if isinstance(field, Field) else None
 
 
@@ -145,8 +152,8 @@ class ContainerOperations:
             return value
 
         def convert(text: Any, *_: Any) -> Any:
-            if text is None:
-                return None
+            if not isinstance(text, str):  # NULL, or the number from a Func that Django takes for an array
+                return text
             # Version 0.4.0 copied arrays as PostgreSQL's text.
             values = arrays.decode(text if text[:1] == "[" else computed(arrays.from_text, text, name))
             return arrays.mapped(convert_element, values) if steps or first else values

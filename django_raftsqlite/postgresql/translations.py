@@ -22,6 +22,7 @@ ORDER: Final = (
     "expressions.containers",
     "expressions.json",
     # Each of these takes the nodes of its own types.
+    "expressions.own_sql",
     "collation.expressions",
     "expressions.float4",
     "expressions.wide_decimals",

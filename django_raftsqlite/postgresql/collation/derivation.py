@@ -9,7 +9,7 @@ from typing import Any, Final
 from django.db.models import Field
 from django.db.models.expressions import Col, Func, RawSQL
 from django.db.models.functions import Collate
-from django.db.models.sql import InsertQuery, Query
+from django.db.models.sql import InsertQuery
 
 from ...sqlite.text import has_keyword
 from ..expressions import types
@@ -79,23 +79,13 @@ def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[in
             yield _DECLARED, named(declared)
         else:
             yield (_KEY, BINARY) if is_whole and _is_key(node.target) else (_DEFAULT, "default")
-    elif passed := _passed_on(node):
+    elif passed := types.passed_on(node):
         for each in passed:
             yield from _reasons(each, connection, is_whole=is_whole)
     elif hasattr(node, "get_source_expressions") and (sources := node.get_source_expressions()):
         yield _DEFAULT, "default"
         for each in filter(is_text, getattr(node, "source_expressions", sources)):
             yield from _reasons(each, connection, is_whole=False)
-
-
-def _passed_on(node: Any) -> list[Any]:
-    """Return the expressions from which a node takes its value unchanged."""
-    if isinstance(node, Query):
-        return types.selected(node)
-    if isinstance(node, types.CHOOSING):
-        return types.branches(node)
-    inner = types.rule_for(types.WRAPPED, node)
-    return [found] if inner and (found := inner(node)) is not None else []
 
 
 def _is_key(field: Any) -> bool:

@@ -12,7 +12,7 @@ from django.db.models.sql.constants import LOUTER
 
 from ..collation.expressions import sort_key
 from ..translations import Sql, translates
-from . import types
+from . import calls, everyday, types
 from .casts import as_address, coerced, without_midnight
 from .sql import Rewritten, by_django, fill
 from .types import MOMENTS, Type, type_of
@@ -31,6 +31,15 @@ def _operand(node: Any, lhs: Type) -> Any:
     return coerced(node, lhs)
 
 
+def _constants_fit(node: Any, found: Type, field: Any) -> bool:
+    """Return whether the constants that a field prepares have the form of a node's values."""
+    declared = types.type_of_field(field).kind
+    if found.kind in MOMENTS:
+        return declared in MOMENTS and (found.kind == "date") == (declared == "date")
+    # Django makes texts of the constants for char_length("name"), and PostgreSQL reads them as numbers.
+    return declared not in {"text", "duration"} or found.kind not in types.NUMBERS or everyday.is_cast(node)
+
+
 @translates(lookups.Exact, lookups.In, *_ORDERING)
 def _comparison(node: Any, compiler: Any) -> Sql | None:
     direct, ordered = node.rhs_is_direct_value(), isinstance(node, _ORDERING)
@@ -38,7 +47,7 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         return None  # by far the most frequent case
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
         return None
-    lhs, field = type_of(node.lhs), types.declared_field(node.lhs)
+    lhs, field = type_of(node.lhs), calls.djangos_field(node.lhs)
     if lhs.kind in {"json", "other"} or node.bilateral_transforms:
         return None
     if lhs.kind == "inet" and ordered:
@@ -46,24 +55,26 @@ def _comparison(node: Any, compiler: Any) -> Sql | None:
         copy.lhs = Rewritten(node.lhs, as_address)
         return by_django(copy, compiler)
     if direct:
-        declared = types.type_of_field(field).kind
-        if (lhs.kind, declared) == ("float", "numeric"):
+        if (lhs.kind, types.type_of_field(field).kind) == ("float", "numeric"):
             return _with_float_constants(node, compiler)
-        if lhs.kind not in MOMENTS or (lhs.kind == "date") == (declared == "date"):
+        if _constants_fit(node.lhs, lhs, field):
             return None
+        field = None if type(field) in {models.Field, models.DurationField} else field  # neither prepares them
     copy, many = node.copy(), isinstance(node, lookups.In | lookups.Range)
     if many and not direct and not isinstance(node.rhs, ExpressionList):
         return _in_subquery(copy, compiler, lhs)
     values = [node.rhs]
     if many:
         values = node.rhs if direct else node.rhs.get_source_expressions()
+    values = [each for each in values if each is not None or not isinstance(node, lookups.In)]
     values = [each if hasattr(each, "as_sql") else models.Value(each, field) for each in values]
     if not direct:
         target = types.common_type([lhs, *map(type_of, values)])
         if lhs == types.UNKNOWN or (lhs.kind == "numeric" and target.kind == "float" and type(node.lhs) is not Col):
             copy.lhs, lhs = coerced(node.lhs, target), target
     changed = [_operand(each, lhs) for each in values]
-    if copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
+    is_prepared = not (direct and values and field is None)
+    if is_prepared and copy.lhs is node.lhs and all(old is new for old, new in zip(values, changed, strict=True)):
         return None
     copy.rhs = ExpressionList(*changed) if many else changed[0]
     return by_django(copy, compiler)

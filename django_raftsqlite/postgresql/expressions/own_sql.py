@@ -8,13 +8,14 @@ from functools import lru_cache
 from typing import Any
 
 from django.db import models
-from django.db.models.expressions import RawSQL
+from django.db.models import lookups
+from django.db.models.expressions import Col, ExpressionList, RawSQL
 
 from ...sqlite.text import masked
 from ..containers import field_of, is_container
-from ..translations import Sql
-from . import everyday, formulas, types
-from .sql import ordinary, refusal
+from ..translations import Sql, translates, writes_own_sql
+from . import calls, everyday, formulas, types
+from .sql import Rewritten, by_django, fill, ordinary, refusal
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 
@@ -36,6 +37,37 @@ def translation(node: Any, compiler: Any) -> Sql | None:
     if found_in_text and any(isinstance(field_of(each), models.DecimalField) for each in (node, *operands)):
         _warn_of_floats(type(node).__name__, found_in_text[0].rstrip("( "))
     return None
+
+
+def _may_be_number(node: Any) -> bool:
+    """Return whether a node's value comes from a project's Func whose type is neither declared nor known."""
+    if isinstance(node, models.Func) and writes_own_sql(node):
+        return calls.is_inferred(node) and not calls.function_of(node)
+    return any(map(_may_be_number, types.passed_on(node)))
+
+
+@translates(lookups.Exact, lookups.In, lookups.Range)
+@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
+def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
+    """Compare as numbers if a Func of texts gives a number. Django has made texts of the constants."""
+    if type(node.lhs) is Col or not (node.rhs_is_direct_value() and compiler.query.alias_cols):
+        return None
+    many = isinstance(node, lookups.In | lookups.Range)
+    texts = [each for each in (node.rhs if many else [node.rhs]) if each is not None]
+    are_digits = all(
+        isinstance(each, str) and re.fullmatch(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]+)?", each) for each in texts
+    )
+    if node.bilateral_transforms or (isinstance(node, lookups.Range) and len(texts) < 2):
+        return None
+    if not (texts and are_digits and types.type_of(node.lhs) == types.TEXT and _may_be_number(node.lhs)):
+        return None
+    numbers = [models.Value(float(each) if "." in each else int(each)) for each in texts]
+    as_text, as_number = node.copy(), node.copy()
+    as_text.lhs, as_number.rhs = Rewritten(node.lhs, ordinary), ExpressionList(*numbers) if many else numbers[0]
+    template = "iif(typeof({0}) = 'text', {1}, {2})"
+    if isinstance(node, lookups.Exact | lookups.In):
+        template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
+    return fill(template, ordinary(node.lhs, compiler), compiler.compile(as_text), by_django(as_number, compiler))
 
 
 def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:

@@ -13,7 +13,6 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
-from django.core.exceptions import FieldError
 from django.db import models
 from django.db.models import functions
 from django.db.models.expressions import CombinedExpression, DatabaseDefault, RawSQL, Ref, TemporalSubtraction
@@ -24,7 +23,7 @@ from django.db.models.sql import Query
 
 from ..functions.decimals import checked, places_of
 from ..translations import is_customized, stock_bases, writes_own_sql
-from . import formulas
+from . import calls, formulas
 
 
 class Type(NamedTuple):
@@ -82,26 +81,17 @@ def type_of_field(field: Any) -> Type:
 
 
 def declared_field(node: Any) -> Any:
-    """Return a node's ``output_field``, or None if Django cannot infer one."""
-    try:
-        field = node.output_field
-    except (AttributeError, FieldError):
-        field = None
-    name = vars(node).get("extra", {}).get("function", node.function) if isinstance(node, models.Func) else None
-    if name and (result := _RESULTS.get(str(name).lower())):
-        # Django infers that `cardinality("tags")` is an array.
-        is_inferred = field is None or any(field is declared_field(each) for each in node.source_expressions)
-        return result if is_inferred and formulas.plain_call(node) else field
-    return field
+    """Return a node's ``output_field``, or None. For a call of an everyday function, return that of its result."""
+    field = calls.djangos_field(node)
+    if not (isinstance(node, _MAY_CALL) and writes_own_sql(node) and (name := calls.function_of(node))):
+        return field
+    result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
+    declared, kind = type_of_field(field).kind, type_of_field(result).kind
+    stays = not calls.is_inferred(node) and (declared in {kind, "other"} or (declared, kind) == ("date", "datetime"))
+    return field if result is None or stays or calls.is_the_projects(name) else result
 
 
-_RESULTS: Final[dict[str, Any]] = {  # of PostgreSQL's everyday functions
-    **dict.fromkeys(("char_length", "levenshtein", "strpos", "jsonb_array_length"), models.IntegerField()),
-    **dict.fromkeys(("array_length", "array_position", "cardinality"), models.IntegerField()),
-    **dict.fromkeys(("array_to_string", "jsonb_typeof"), models.TextField()),
-    **dict.fromkeys(("date_trunc", "now"), models.DateTimeField()),
-    "date_part": models.FloatField(),
-}
+_MAY_CALL: Final = (models.Func, RawSQL)
 
 
 def type_of(node: Any) -> Type:
@@ -242,6 +232,16 @@ WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
     Formula: formula_of,
 }
 """For each node that stands for another one, the function that returns the other one."""
+
+
+def passed_on(node: Any) -> list[Any]:
+    """Return the expressions from which a node takes its value unchanged."""
+    if isinstance(node, Query):
+        return selected(node)
+    if isinstance(node, CHOOSING):
+        return branches(node)
+    inner = rule_for(WRAPPED, node)
+    return [found] if inner and (found := inner(node)) is not None else []
 
 
 def _wrapped(node: Any) -> Type | None:
