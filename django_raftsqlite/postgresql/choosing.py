@@ -132,7 +132,9 @@ class _Judge:
         is_blind = not self._sees_data and (self._compiler.has_joins or taken & _NESTING)
         if is_blind or (quick.makes_vectors and Shortcut.NARROWING not in taken):  # then steps say too little
             return self._has_better_plan(quick, taken)
-        if Shortcut.NARROWING in taken:  # a few steps may be many calls of Python, so the plan comes first
+        if quick.python_calls and taken == {Shortcut.INDEX_TERMS} and quick.plan == self._plain.plan:
+            return False
+        if quick.python_calls or Shortcut.NARROWING in taken:  # a few steps may take long, so the plan comes first
             is_cheap = self._has_better_plan(quick, taken) or quick.ends_within(FEW_STEPS)
         else:
             is_cheap = quick.ends_within(FEW_STEPS) or self._has_better_plan(quick, taken)

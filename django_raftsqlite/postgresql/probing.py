@@ -6,6 +6,7 @@ A trial affects only the speed. So any error merely fails the trial, and the que
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 from math import inf
@@ -15,10 +16,14 @@ import apsw
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models.sql.where import WhereNode
 
+from ..common.interruptions import raise_if_interruption
 from ..dbapi.types import adapt
 from ..gateway import SQLiteConnection
+from ..sqlite.text import has_keyword, outer_tokens
 from .assignment import bound
+from .expressions.calls import Call, calls_in
 from .expressions.sql import fill
+from .functions.collation import EN_US
 from .translations import Sql
 
 FEW_ROWS: Final = 200
@@ -40,21 +45,51 @@ class Trial:
         """Whether the SELECT computes search vectors, each of which takes as long as a thousand steps."""
         return "tsvector(" in self._sql
 
-    def _run(self, prefix: str = "") -> Any:
-        # SQLite would count the steps of a cached statement's earlier runs too.
-        return self._reader.execute(prefix + self._sql, tuple(map(adapt, bound(self._params))), can_cache=False)
+    @cached_property
+    def python_calls(self) -> list[Call]:
+        """The calls of functions in Python, whose time no step shows. The key of a text is cheap, and is left out."""
+        registered = self._reader.registry.registered
+        named = (each for each in calls_in(self._sql) if each.name not in {"", EN_US})
+        return [each for each in named if registered(each.name, len(each.arguments)) or registered(each.name, -1)]
+
+    @cached_property
+    def _without_results(self) -> str:
+        """The SQL without the calls of Python that only compute results or their order, if it has the same plan."""
+        sql = self._sql
+        words = {token.text: place for place, token in outer_tokens(sql)} if self.python_calls else {}
+        if "FROM" not in words or words.keys() & {"DISTINCT", "GROUP", "UNION", "INTERSECT", "EXCEPT"}:
+            return sql
+        source = range(words["FROM"], words.get("ORDER", len(sql)))
+        if has_keyword(sql[1 : source.start] + sql[source.stop :], "SELECT"):
+            return sql
+        for _, place, arguments in sorted(self.python_calls, key=lambda each: -each.place.start):
+            if place.start not in source:
+                sql = f"{sql[: place.start]}coalesce(NULL, {sql[arguments[0].start :]}"
+        return sql if sql == self._sql or self._plan_of(sql) == self.plan else self._sql
+
+    def _run(self, sql: str, read: Callable[[Any], Any]) -> Any:
+        """Return what ``read`` makes of the rows, or infinity if the steps ran out, or None after an error."""
+        cursor = self._reader.cursor()
+        try:
+            # SQLite would count the steps of a cached statement's earlier runs too.
+            return read(cursor.execute(sql, tuple(map(adapt, bound(self._params))), can_cache=False))
+        except Exception as error:
+            raise_if_interruption(error)
+            return inf if isinstance(error, apsw.InterruptError) else None
+        finally:
+            cursor.close(True)
 
     def count(self, steps: int) -> float | None:
         """Return the number of rows, which is infinite if SQLite needs more steps, or None after an error."""
-        self._reader.set_progress_handler(lambda: True, min(steps, _MOST_STEPS), id=Trial)
-        try:
-            return sum(1 for _ in self._run())
-        except apsw.InterruptError:
-            return inf
-        except Exception:
-            return None
-        finally:
-            self._reader.set_progress_handler(None, id=Trial)
+        for sql in dict.fromkeys((self._without_results, self._sql)):
+            try:
+                self._reader.set_progress_handler(lambda: True, min(steps, _MOST_STEPS), id=Trial)
+                found: float | None = self._run(sql, lambda rows: sum(1 for _ in rows))
+            finally:
+                self._reader.set_progress_handler(None, id=Trial)
+            if found is not None:
+                break
+        return found
 
     def ends_within(self, steps: int) -> bool:
         """Return whether SQLite finds all rows in so many steps."""
@@ -63,13 +98,16 @@ class Trial:
     @cached_property
     def plan(self) -> list[str]:
         """The lines of SQLite's plan, without those of subqueries in expressions. Empty if the SQL is invalid."""
+        return self._plan_of(self._sql)
+
+    def _plan_of(self, sql: str) -> list[str]:
         lines, subqueries = [], set()
-        with suppress(Exception):
-            for number, parent, _, line in self._run("EXPLAIN QUERY PLAN ").fetchall():
-                if parent in subqueries or " SUBQUERY " in line:
-                    subqueries.add(number)
-                else:
-                    lines.append(line)
+        rows = self._run(f"EXPLAIN QUERY PLAN {sql}", list)
+        for number, parent, _, line in rows if isinstance(rows, list) else ():
+            if parent in subqueries or " SUBQUERY " in line:
+                subqueries.add(number)
+            else:
+                lines.append(line)
         return lines
 
     def reads_all(self, line: str) -> bool:

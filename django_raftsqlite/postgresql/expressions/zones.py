@@ -10,6 +10,7 @@ from functools import lru_cache
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
+from ...common.interruptions import raise_if_interruption
 from ..functions.times import zone
 
 _EPOCH: Final = datetime(1970, 1, 1)
@@ -63,7 +64,8 @@ def is_known(name: str) -> bool:
     """Return whether a name is a zone's, or a plain offset. Django also takes a zone plus an offset."""
     try:
         zone(name)
-    except (KeyError, ValueError, OSError):
+    except (KeyError, ValueError, OSError) as error:
+        raise_if_interruption(error)
         return False
     return True
 

@@ -18,6 +18,7 @@ from functools import lru_cache, partial, reduce
 from json.encoder import encode_basestring
 from typing import TYPE_CHECKING, Any, Final
 
+from ...common.interruptions import raise_if_interruption
 from ...exceptions import DataError
 from . import casts, decimals, times
 from . import json as jsonb
@@ -153,7 +154,8 @@ def encode(values: Any, element_type: str) -> str:
     def read(value: Any) -> Any:
         try:
             return _READERS[name](value, *limits)
-        except (ValueError, ArithmeticError, KeyError, TypeError, AttributeError):
+        except (ValueError, ArithmeticError, KeyError, TypeError, AttributeError) as error:
+            raise_if_interruption(error)
             raise DataError(f"invalid input for an array of type {name}: {str(value)[:60]}") from None
 
     return "[]" if 0 in shape_of(values) else dump(mapped(read, values))

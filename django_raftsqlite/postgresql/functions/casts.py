@@ -11,6 +11,7 @@ from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from ...common.interruptions import raise_if_interruption
 from ...exceptions import DataError
 from . import decimals, numbers, times
 
@@ -93,7 +94,8 @@ def _address_key(text: str) -> tuple[int, bytes]:
     """Sort as PostgreSQL's type `inet` does: by family, and then by address. Any other text comes last."""
     try:
         return len(packed := _packed(text)), packed
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        raise_if_interruption(error)
         return 99, text.encode()
 
 
@@ -122,7 +124,8 @@ def parse(kind: str, text: Any, *zone: str) -> Any:
         return None
     try:
         return _PARSERS[kind](str(text), *zone)
-    except (ValueError, OverflowError, OSError):
+    except (ValueError, OverflowError, OSError) as error:
+        raise_if_interruption(error)
         only = " (only ISO 8601 is understood)" if kind in {"date", "datetime", "time"} else ""
         raise DataError(f"invalid input syntax for type {kind}: {text!r:.80}{only}") from None
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ...common.interruptions import raise_if_interruption
 from ...exceptions import DataError, NotSupportedError
 from ...sqlite.determinism import patterns
 from . import unicode
@@ -275,7 +276,8 @@ def matcher(prepare: Callable[[str, int, bool], Prepared], seconds: float) -> Ca
             text = "".join(map(symbol, text))
         try:
             return search(text) is not None if len(text) <= quick_length else bounded(translated, text)
-        except TimeoutError:
+        except TimeoutError as error:
+            raise_if_interruption(error)
             raise patterns.too_slow(str(pattern), seconds) from None  # nobody would recognize the translation
 
     return matches

@@ -16,6 +16,7 @@ from django.db.models.functions import Cast, Collate, Lower, Upper
 from django.db.models.indexes import IndexExpression
 from django.db.models.sql import Query
 
+from ...common.interruptions import raise_if_interruption
 from ...common.unhooked import UnhookedConnection
 from ...sqlite.determinism.functions import register
 from ...sqlite.text import located_tokens
@@ -47,7 +48,8 @@ def term_of(kind: str, node: Any, connection: Any) -> Term | None:
     try:
         sql, params = compiler.compile(node.relabeled_clone({each.alias: None for each in references}))
         sql %= tuple(map(connection.schema_editor().quote_value, params))
-    except Exception:  # it needs its own query, or has a fault that each search reports
+    except Exception as error:  # it needs its own query, or has a fault that each search reports
+        raise_if_interruption(error)
         return None
     for start, token in reversed(list(located_tokens(sql))):
         if token.kind == "quoted" and token.name in columns:

@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from ...common.interruptions import raise_if_interruption
 from ...exceptions import Error
 from ..functions import unicode
 from ..functions.search import queries, vectors
@@ -159,5 +160,6 @@ def keys_of(kind: str, value: object) -> set[str]:
         return set()
     try:
         return set(_KINDS[kind](value)) if isinstance(value, str) else {UNREADABLE}
-    except (Error, ValueError, RecursionError):
+    except (Error, ValueError, RecursionError) as error:
+        raise_if_interruption(error)
         return {UNREADABLE}

@@ -9,11 +9,11 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
 from ...common.clock import monotonic
+from ...common.interruptions import raise_if_interruption
 from ...common.priority import MAX_WAIT_SECONDS, PRIORITY
 from ...common.shortages import start_thread
 from ...configuration import TEST
@@ -59,13 +59,16 @@ class Upkeep:
         self._rested = self._counted = -inf
 
     def wake(self) -> None:
-        """Look for work soon. This neither waits nor raises."""
-        with self._mutex, suppress(RuntimeError):  # without a thread, the next call tries again
+        """Look for work soon. This neither waits nor fails."""
+        with self._mutex:
             self._woken = True
             if self._thread is None and not self._closed.is_set():
                 thread = threading.Thread(target=self._run, name="raftsqlite-indexes", daemon=True)
-                start_thread(thread)
-                self._thread = thread
+                try:
+                    start_thread(thread)
+                    self._thread = thread
+                except RuntimeError as error:  # without a thread, the next call tries again
+                    raise_if_interruption(error)
 
     def close(self) -> None:
         """End the thread."""
