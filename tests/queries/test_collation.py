@@ -22,6 +22,7 @@ from django.db import NotSupportedError, connection, models
 from django.db.models import Count, F, Max, Min, OuterRef, Q, Subquery, Value, Window
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KT
+from django.db.models.fields.tuple_lookups import Tuple, TupleGreaterThan
 from django.db.models.functions import Coalesce, Collate, Concat, Greatest, Least, Lower, Rank
 from django.test.utils import CaptureQueriesContext, override_settings
 
@@ -340,6 +341,7 @@ BY_INDEX = {
     "two texts": lambda rows: rows.order_by("status", "-name")[:9],
     "after a number": lambda rows: rows.filter(shelf=6).order_by("name")[:9],
     "after a text": lambda rows: rows.filter(status="new").order_by("name")[:9],
+    "after a list of one text": lambda rows: rows.filter(status__in=["new"]).order_by("name")[:9],
     "a fixed text": lambda rows: rows.filter(status="new").order_by("status", "pk")[:9],
     "a function": lambda rows: rows.order_by(Lower("name"))[:9],
     "the next page": lambda rows: rows.filter(sku__gt="sku-3900").order_by("sku")[:9],
@@ -376,3 +378,34 @@ def test_a_sort_computes_one_key_for_each_group_or_row(work: Any) -> None:
     )
     assert work(lambda rows: rows.order_by(Collate("sku", "en-x-icu")))[1] == ROWS
     assert work(lambda rows: rows.values("name").union(rows.values("note")).order_by("name"))[1] < 2 * ROWS
+
+
+# ---- row values
+
+Post = model_of({"title": models.TextField(), "rank": models.IntegerField()})
+
+
+@pytest.mark.parametrize("field", [models.TextField(), models.Field()], ids=repr)
+def test_paging_by_a_row_value_follows_the_order(databases: Databases, field: Any) -> None:
+    def pair(*members: Any) -> Any:
+        return models.Func(*members, function="", output_field=field)
+
+    def pages() -> list[Any]:
+        titles = ["adam", "Zoe", "Émile", "Bob", "Émile", "eve"]
+        Post.objects.bulk_create(Post(pk=pk, title=title, rank=pk % 2) for pk, title in enumerate(titles))
+        posts = Post.objects.alias(key=pair("title", "pk"), numbers=pair("rank", "pk")).order_by("title", "pk")
+        last = pair(Value("Émile"), 2)
+        conditions = [
+            Q(numbers__gt=pair(1, 1)),
+            Q(key=last),
+            Q(key__gt=last),
+            Q(key__lte=pair(Value("Émile"), Value("2"))),
+            Q(key__range=(pair(Value("b"), 0), last)),
+            Q(key__gte=RawSQL("%s, %s", ["Émile", 3], field)),
+            Q(key__lt=RawSQL(f"SELECT title, id FROM {Post._meta.db_table} WHERE id = %s", [2], field)),
+            models.lookups.GreaterThan(RawSQL("rank, id", [], field), pair(1, 1)),
+            TupleGreaterThan(Tuple("title", "pk"), ("Émile", 2)),
+        ]
+        return [posts.filter(each).values_list("pk", flat=True) for each in conditions]
+
+    assert all(databases.same(pages, Post).value)

@@ -7,19 +7,22 @@ an index's collation, and so use `COLLATE`, except for a sort that no such index
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from django.db import models
 from django.db.models import functions, lookups
 from django.db.models.expressions import Col, ExpressionList, Ref
+from django.db.models.fields.tuple_lookups import Tuple
 from django.db.models.sql.compiler import PositionRef
 
 from ..expressions import types
+from ..expressions.calls import outer_call, text_of
 from ..expressions.rewriting import indexed
 from ..expressions.sql import argument, by_django, call, fill, ordinary, over
 from ..functions.collation import CASELESS, EN_US
 from ..index_terms import is_indexed
-from ..translations import Sql, is_customized, translates, translations_of
+from ..translations import Sql, is_customized, translates, translations_of, writes_own_sql
 from .derivation import Collated, collation_of
 from .names import meaning_of
 
@@ -95,6 +98,48 @@ def _collating(lookup: Any, compiler: Any, collation: str) -> Sql:
     copy.lhs = _comparable(lookup.lhs, collation)
     found: Sql = compiler.compile(copy)
     return found
+
+
+def _members(row: Sql) -> list[Sql]:
+    """Return the members of a row value such as `(a, b)`. Any other SQL has none."""
+    (name, texts), params = outer_call(row[0]), iter(row[1])
+    return [] if name else [(each, list(islice(params, each.replace("%%", "").count("%s")))) for each in texts]
+
+
+def _unwrapped(node: Any) -> Any:
+    return _unwrapped(node.expression) if isinstance(node, models.ExpressionWrapper) else node
+
+
+def _comparable_row(row: Sql, collations: list[str | None]) -> Sql:
+    """Return a row value or a subquery, with a key in the place of each text that has an order of ours."""
+    keys = ", ".join(f"{name or ''}({{{place}}})" for place, name in enumerate(collations))
+    if len(members := _members(row)) == len(collations):
+        return fill(f"({keys})", *members)
+    names = [f'"#{place}"' for place in range(len(collations))]
+    return fill(f'(WITH "the row"({", ".join(names)}) AS {{0}} SELECT {keys.format(*names)} FROM "the row")', row)
+
+
+@translates(lookups.Exact, lookups.In, *INEQUALITIES)
+def _rows(node: Any, compiler: Any) -> Sql | None:
+    """Compare row values member by member, whatever type they declare, so that pages follow ``order_by()``."""
+    if type(node.lhs) is Col or not (isinstance(lhs := _unwrapped(node.lhs), Tuple) or writes_own_sql(lhs)):
+        return None
+    text = text_of(lhs)
+    if (text and not _members((f"({text})", []))) or not (members := _members(row := compiler.compile(lhs))):
+        return None
+    sides = [getattr(each, "source_expressions", ()) for each in (lhs, _unwrapped(node.rhs))]
+    if len(sides[0]) != len(members) or not isinstance(node, INEQUALITIES):  # raw SQL keeps SQLite's order
+        return by_django(node, compiler)
+    is_range = isinstance(node, lookups.Range)
+    pairs = zip(*sides[: 1 if is_range or len(sides[1]) != len(members) else 2], strict=True)
+    if not any(collations := [collation_of(compiler, *pair) for pair in pairs]):
+        return by_django(node, compiler)
+    if is_range:
+        rows = [row, *map(compiler.compile, sides[1] or node.rhs)]
+    else:
+        rows = [row, node.process_rhs(compiler, compiler.connection)]
+    operator = "BETWEEN {1} AND {2}" if is_range else compiler.connection.operators[node.lookup_name] % "{1}"
+    return fill("{0} " + operator, *(_comparable_row(each, collations) for each in rows))
 
 
 @translates(*INEQUALITIES)

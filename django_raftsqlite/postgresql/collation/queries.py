@@ -66,7 +66,7 @@ class SortingByKeys:
 
     def _for_companions(self, order_by: list[Any], compared: list[Any]) -> list[Any]:
         """Tell SQLite that a fixed text has a fixed key, and return the rest of the order."""
-        equalities = list(filter(self._is_equality, conditions_of(self.where, AND)))
+        equalities = list(filter(self._is_equality, map(_as_equality, conditions_of(self.where, AND))))
         if needed := [each for each in equalities if _precedes(each.lhs, compared)]:
             terms: list[Any] = [Rewritten(each, by_keys, models.BooleanField()) for each in needed]
             self.where = WhereNode([*conditions_of(self.where, AND), *terms])
@@ -111,6 +111,18 @@ class SortingByKeys:
             extremes = (each for each in walk(node) if isinstance(each, models.Min | models.Max))
             compared += (each.source_expressions[0] for each in extremes)
         return list(filter(self._has_key, (*order, *compared)))
+
+
+def _as_equality(node: Any) -> Any:
+    """Return the `exact` lookup for an `in` with one text, or else the condition itself."""
+    if type(node) is not lookups.In or not node.rhs_is_direct_value() or node.bilateral_transforms:
+        return node
+    values = [each for each in node.rhs if each is not None]
+    if not values or not all(isinstance(each, str) and each == values[0] for each in values):
+        return node
+    equality: Any = lookups.Exact(node.lhs, node.lhs)
+    equality.rhs = values[0]  # the field has prepared it already
+    return equality
 
 
 def _precedes(column: Any, others: list[Any]) -> bool:
