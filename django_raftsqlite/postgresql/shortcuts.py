@@ -1,7 +1,7 @@
 """The shortcuts, each of which replaces a query's plain SQL by quicker SQL, and the switch that turns them off.
 
-``tests/queries`` compares each query with its plain form: the answers are equal, and the shortcuts cost at most three
-times as many of SQLite's steps, plus a constant. A search vector that they spare counts as a thousand steps.
+``tests/queries`` compares each query with its plain form: the answers are equal, and the cost is within the rule
+that ``docs/postgresql.md`` states.
 """
 
 from __future__ import annotations

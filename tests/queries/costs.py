@@ -25,7 +25,7 @@ from .cases import EQUAL, FAILURE, Case, Outcome, Runner
 from .databases import Answer, Databases, as_default
 
 SEEDS_PER_SHOP = 200
-FACTOR, SPARE_STEPS, SPARE_CALLS = 3, 25_000, 1000
+FACTOR, SPARE_STEPS = 3, 25_000
 MOST_JOINED_ROWS, TOO_LARGE = 500_000, "not run, since its joins may have too many rows"
 STEPS_PER_CALL, STEPS_PER_VECTOR = 50, 1000
 """The fewest of SQLite's steps that take as long as a call of Python, and as one that makes a search vector."""
@@ -39,11 +39,15 @@ class Work:
     calls: int = 0
     vectors: int = 0
 
+    @property
+    def cost(self) -> int:
+        """The steps and the calls together, in steps."""
+        return self.steps + STEPS_PER_CALL * self.calls
+
     def is_bounded_by(self, plain: Work) -> bool:
-        """Return whether the steps are few, where spared vectors count too, and whether the calls are."""
+        """Return whether the cost is within the manual's rule."""
         spared = STEPS_PER_VECTOR * max(plain.vectors - self.vectors, 0)
-        has_few_steps = self.steps <= FACTOR * (plain.steps + spared) + SPARE_STEPS
-        return has_few_steps and self.calls <= FACTOR * (plain.calls + plain.steps / STEPS_PER_CALL) + SPARE_CALLS
+        return self.cost <= FACTOR * (plain.cost + spared) + SPARE_STEPS
 
 
 class Meter:

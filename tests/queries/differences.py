@@ -219,7 +219,11 @@ def _casts_json_null(difference: Difference) -> bool:
 def _other_headlines(difference: Difference) -> bool:
     if difference.version == 15 or "SearchHeadline(" not in difference.tree.code:
         return False
-    return difference.differs_only(lambda left, right: isinstance(left, str) and isinstance(right, str))
+    # With its whole text in the place of each headline, the rest of the answer must be equal.
+    whole = "(lambda text, *_, **__: Cast(text, TextField()))("
+    expected, seen = difference.answers(difference.tree.code.replace("SearchHeadline(", whole))
+    are_texts = difference.differs_only(lambda left, right: isinstance(left, str) and isinstance(right, str))
+    return are_texts and expected == seen and seen.error is None
 
 
 @listed("Queries that PostgreSQL rejects")

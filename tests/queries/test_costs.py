@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from django.db import transaction
 
 from django_raftsqlite.postgresql import choosing
+from tests.support import setups
 from tests.support.seeds import choose_seed
 
 from . import costs
@@ -23,7 +25,7 @@ WITHOUT_STATISTICS = STATISTICS.index("missing") * SEEDS_PER_SHOP
 
 @pytest.fixture(scope="module")
 def runner() -> Iterator[CostRunner]:
-    with (meter := Meter()).counting_calls(), running_databases() as databases:
+    with (meter := Meter()).counting_calls(), running_databases(setups.POSTGRESQL["collation"]) as databases:
         yield CostRunner(databases, meter)
 
 
@@ -42,6 +44,21 @@ def test_the_shortcuts_of_random_queries_cost_little(runner: CostRunner) -> None
     for seed in range(first, first + 60):
         if (outcome := runner.run_seed(seed)).kind == FAILURE:
             pytest.fail(f"make queries COSTS=1 SEED={seed}\n{runner.describe(outcome)}")
+
+
+def test_the_manual_states_the_rule() -> None:
+    assert (
+        f"at most {costs.FACTOR} times as much as the plain SQL, plus {costs.SPARE_STEPS:,} of SQLite's steps. "
+        f"A call of Python counts as {costs.STEPS_PER_CALL} steps. "
+        f"Each search vector that only the plain SQL makes adds {costs.STEPS_PER_VECTOR:,} to its cost."
+    ) in (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text()
+
+
+def test_steps_and_calls_share_one_budget() -> None:
+    plain = costs.Work(steps=100_000)
+    assert costs.Work(steps=300_000).is_bounded_by(plain)
+    assert costs.Work(calls=6000).is_bounded_by(plain)
+    assert not costs.Work(steps=300_000, calls=6000).is_bounded_by(plain)
 
 
 FIRST = "order_by('buyer_id', '-at', 'id').distinct('buyer_id').values_list('id')"

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from django.db import DataError, NotSupportedError, OperationalError
 
+from django_raftsqlite.base import DatabaseWrapper
+from django_raftsqlite.features import DatabaseFeatures
+from django_raftsqlite.operations import DatabaseOperations
 from tests.support.seeds import choose_seed
 
 from .cases import EQUAL, FAILURE, REFUSED, Case, Runner
@@ -37,7 +41,9 @@ def test_random_queries_give_the_answers_of_postgresql(runner: Runner) -> None:
 @pytest.mark.filterwarnings("ignore")
 def test_the_comparison_rejects_the_answers_of_sqlite(runner: Runner) -> None:
     runner.run_seed(0)  # loads the rows
-    with runner.databases.here._answering_as_sqlite():
+    here = runner.databases.here
+    plain = {"operators": DatabaseWrapper.operators, "pattern_ops": DatabaseWrapper.pattern_ops}
+    with patch.multiple(here, ops=DatabaseOperations(here), features=DatabaseFeatures(here), **plain):
         assert sum(runner.run_seed(seed).kind == FAILURE for seed in range(SEEDS_PER_DATASET)) > 2
 
 
@@ -112,17 +118,30 @@ def test_a_rounded_sum_of_floats_may_differ_only_in_its_last_digits(
     assert _kind(runner, "Item.objects.aggregate(x=Ceil(Sum(Cast('id', FloatField()))))") == kind
 
 
-@pytest.mark.parametrize(
-    ("code", "theirs", "ours"),
-    [
-        ("Item.objects.values_list(Cast('data__a', FloatField()))", [[None]], DataError("cannot cast jsonb null to")),
-        ("Article.objects.values_list(SearchHeadline('body', 'cats'))", [["Fat"]], [["<b>cats</b>"]]),
-    ],
-)
 @pytest.mark.parametrize("version", [150_000, 180_000])
 def test_a_change_of_postgresql_excuses_nothing_on_version_15(
-    runner: Runner, monkeypatch: pytest.MonkeyPatch, code: str, theirs: Any, ours: Any, version: int
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, version: int
 ) -> None:
+    theirs, ours = [[None]], DataError("cannot cast jsonb null to")
     monkeypatch.setattr(runner, "_answer", lambda on, *_: _planted(ours if on.vendor == "sqlite" else theirs))
     monkeypatch.setattr(runner.databases.postgresql, "pg_version", version)
-    assert (_kind(runner, code) == FAILURE) == (version == 150_000)
+    assert (_kind(runner, "Item.objects.values_list(Cast('data__a', FloatField()))") == FAILURE) == (
+        version == 150_000
+    )
+
+
+@pytest.mark.parametrize(
+    ("version", "spoiled", "passes"), [(150_000, "cats", False), (180_000, "cats", True), (180_000, "beside", False)]
+)
+def test_a_newer_postgresql_excuses_only_the_headline_itself(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, version: int, spoiled: str, passes: bool
+) -> None:
+    original = runner._answer
+
+    def answer(on: Any, case: Case, code: str, *rest: Any) -> Answer:
+        return original(on, case, code.replace(f"'{spoiled}'", "'fat'") if on.vendor == "sqlite" else code, *rest)
+
+    monkeypatch.setattr(runner, "_answer", answer)
+    monkeypatch.setattr(runner.databases.postgresql, "pg_version", version)
+    kind = _kind(runner, "Item.objects.values_list(SearchHeadline(Value('fat cats'), 'cats'), Value('beside'))")
+    assert kind == ("Headlines are PostgreSQL 15's" if passes else FAILURE)
