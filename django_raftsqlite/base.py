@@ -109,18 +109,6 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         self.operators = {name: sql for name, sql in self.operators.items() if "regex" not in name} | text.OPERATORS
         self.pattern_ops = text.PATTERN_OPERATORS
 
-    @contextlib.contextmanager
-    def _answering_as_sqlite(self) -> Iterator[None]:
-        """Make the ORM write its SQL as without ``"compatibility"`` in this block."""
-        plain = {"operators": DatabaseWrapper.operators, "pattern_ops": DatabaseWrapper.pattern_ops}
-        replaced = {"ops": DatabaseOperations(self), "features": DatabaseFeatures(self), **plain}
-        before = {name: getattr(self, name) for name in replaced}
-        vars(self).update(replaced)
-        try:
-            yield
-        finally:
-            vars(self).update(before)
-
     @cached_property
     def wrap_database_errors(self) -> ErrorWrapper:
         return ErrorWrapper(self)

@@ -25,7 +25,7 @@ from ..sqlite.determinism.names import Names, function, scan, schema_uses, witho
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
 from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.tables import read_protocol
-from ..sqlite.text import renamed, traits
+from ..sqlite.text import traits
 from .reading import Readers
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
@@ -73,11 +73,10 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
         )
 
 
-class UpgradeUnfinished(NotSupportedError):
-    """A write needs functions that the members of the previous release lack. The write was not sent."""
-
-
-_SINCE: Final = dict.fromkeys(("pg2_caseless", "pg2_en_us", "pg2_icu"), COLLATIONS_SINCE)
+_SINCE: Final = {
+    "pg2_regex": QUICK_REGEX_SINCE,
+    **dict.fromkeys(("pg2_caseless", "pg2_en_us", "pg2_icu"), COLLATIONS_SINCE),
+}
 """The beginnings of the names that came after the first `pg1_*`, and the protocol version that each needs."""
 
 
@@ -106,7 +105,7 @@ def _our_names(node: Node, connection: Connection, sql: str) -> set[str]:
 
 
 def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> str:
-    """Return a write's SQL with functions that all members have: until they have `pg2_regex`, it calls `pg1_regex`.
+    """Return a write's SQL, once all members have the functions that it calls.
 
     Raise NotSupportedError if the write uses a function or collation of ours before the cluster's protocol version
     has it. A new cluster begins at the oldest version, so there the write waits until the leader has raised that.
@@ -123,15 +122,11 @@ def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> s
     while (version := read_protocol(readers.idle().connection)) < needed:
         if version >= ROW_LOCKS_SINCE or monotonic() >= deadline:
             waiting = "; ".join(node.status()["protocol"]["waits_for"]) or "the leader has not yet raised it"
-            # Without the later functions, the write would change other rows than it should.
-            may_fall_back = version >= ROW_LOCKS_SINCE and needed == POSTGRESQL_FUNCTIONS_SINCE
-            raise (UpgradeUnfinished if may_fall_back else NotSupportedError)(
+            raise NotSupportedError(
                 f"This write calls {newest}(), one of PostgreSQL's functions, and so needs protocol version "
                 f"{needed}. The cluster uses {version}: {waiting}. Start all members with this release."
             )
         time.sleep(_POLL_SECONDS)
-    if version < QUICK_REGEX_SINCE and "pg2_regex" in used:
-        return renamed(sql, {"pg2_regex": "pg1_regex"})
     return sql
 
 

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any
 
 import django
 from django.core.exceptions import EmptyResultSet, FullResultSet
-from django.db import NotSupportedError, ProgrammingError
-from django.db.models import Max, Min, Value
+from django.db import ProgrammingError
+from django.db.models import DurationField, FloatField, Max, Min, Value
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col, Ref
 from django.db.models.fields.related_lookups import RelatedExact
@@ -21,14 +20,14 @@ from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
-from ..dbapi.capabilities import UpgradeUnfinished
 from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .collation.queries import SortingByKeys
-from .containers import is_array
+from .containers import field_of, is_array
 from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
+from .expressions.calls import djangos_field
 from .expressions.casts import coerced
 from .expressions.sql import fill, ordinary
 from .expressions.wide_decimals import as_written
@@ -38,8 +37,6 @@ from .inverted.narrowing import Narrowing
 from .semi_joins import with_semi_joins
 from .shortcuts import Shortcut
 from .translations import Sql, is_customized, translations_of, writes_own_sql
-
-logger = logging.getLogger("django_raftsqlite.postgresql")
 
 _Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
@@ -80,6 +77,17 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
             return found[0], _Parameters(found[1])
         return search.plain_call(node, self) or super().compile(node)
+
+    def get_converters(self, expressions: Any) -> Any:
+        converters = super().get_converters(expressions)
+        for place, (_, node) in converters.items():
+            if (
+                type(node) is not Col
+                and isinstance(djangos_field(node), DurationField)
+                and isinstance(field_of(node), FloatField)
+            ):
+                converters[place] = [], node  # date_part() of a duration
+        return converters
 
 
 def _is_plain_equality(node: Any) -> bool:
@@ -268,19 +276,8 @@ class SQLAggregateCompiler(Translating, django_compiler.SQLAggregateCompiler):
         return super().compile(node)
 
 
-@cache
-def _warn_of_upgrade(alias: str) -> None:
-    logger.warning(
-        'Some writes of %r are computed as without "compatibility": "postgresql" until all members are upgraded.',
-        alias,
-    )
-
-
 class _Writing(Translating):
     """The part that the compilers of writes share."""
-
-    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
-        return self._executed("execute_sql", *args, **kwargs)
 
     def compile(self, node: Any) -> Any:
         write = super().compile
@@ -288,17 +285,6 @@ class _Writing(Translating):
             return write(node)
         select = f"SELECT 1 FROM {self.connection.ops.quote_name(self.query.get_meta().db_table)} WHERE "
         return self.cheapest(lambda: write(node), lambda sql: (select + sql[0], sql[1]))
-
-    def _executed(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Run a write. While the cluster is being upgraded, one that needs our functions runs as it did before."""
-        try:
-            return getattr(super(), method)(*args, **kwargs)
-        except NotSupportedError as error:
-            if not isinstance(error.__cause__, UpgradeUnfinished):
-                raise
-        _warn_of_upgrade(self.connection.alias)
-        with self.connection._answering_as_sqlite():
-            return getattr(self.query.get_compiler(self.using, self.connection), method)(*args, **kwargs)
 
 
 class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
@@ -333,9 +319,6 @@ class SQLInsertCompiler(_Writing, django_compiler.SQLInsertCompiler):
 
 class SQLUpdateCompiler(_Writing, django_compiler.SQLUpdateCompiler):
     """The compiler of UPDATE."""
-
-    def execute_returning_sql(self, returning_fields: Any) -> Any:
-        return self._executed("execute_returning_sql", returning_fields)
 
     def as_sql(self) -> Any:  # type: ignore[override]
         values = self.query.values

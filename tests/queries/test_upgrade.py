@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.db import DataError, NotSupportedError, models
+from django.db import NotSupportedError, models
 from django.db.models import F
 from django.db.utils import ConnectionHandler
 
 from django_raftsqlite.common.protocols import POSTGRESQL_FUNCTIONS_SINCE, QUICK_REGEX_SINCE
 from django_raftsqlite.node import api
 from django_raftsqlite.node.registry import close_nodes
-from django_raftsqlite.postgresql import compiler
 from tests.support.nodes import eventually
 
 from .databases import as_default
@@ -44,8 +43,7 @@ def value_of(connection: Any, sql: str) -> Any:
         return cursor.execute(sql).fetchall()
 
 
-def test_until_the_upgrade_ends_such_a_write_runs_as_before_with_a_warning(tmp_path: Path, caplog: Any) -> None:
-    compiler._warn_of_upgrade.cache_clear()
+def test_until_the_upgrade_ends_such_a_write_is_refused(tmp_path: Path) -> None:
     with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE - 1, tmp_path) as connection:
         with connection.schema_editor() as editor:
             editor.create_model(Account)
@@ -54,16 +52,14 @@ def test_until_the_upgrade_ends_such_a_write_runs_as_before_with_a_warning(tmp_p
         Account.objects.create(balance=10, name="A")
         assert Account.objects.filter(name__startswith="A").delete()[0] == 1  # this needs no function
         assert Account.objects.get(balance=F("balance") / 4 + Decimal("7.5"))  # nor may a read wait
-        assert "until all members are upgraded" not in caplog.text
-        Account.objects.update(balance=F("balance") / (F("id") + 3))
-        assert Account.objects.get().balance == 2
-        assert "until all members are upgraded" in caplog.text
+        with pytest.raises(NotSupportedError, match="Start all members with this release"):
+            Account.objects.update(balance=F("balance") / (F("id") + 3))
         with pytest.raises(NotSupportedError, match=r"calls pg1_lower\(\).*protocol version 6"):
             value_of(connection, f"CREATE INDEX folded ON {Account._meta.db_table} (PG1_LOWER(name))")
     with node_that_speaks(POSTGRESQL_FUNCTIONS_SINCE, tmp_path) as connection:
         eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(6,)], "protocol 6")
         Account.objects.update(balance=F("balance") / (F("id") + 3))
-        assert Account.objects.get().balance == Decimal("0.50")
+        assert Account.objects.get().balance == Decimal("2.50")
 
 
 def test_a_new_clusters_first_write_waits_for_the_protocol(tmp_path: Path) -> None:
@@ -83,8 +79,8 @@ def test_a_write_uses_the_quicker_regular_expressions_only_when_all_members_have
         with connection.schema_editor() as editor:
             editor.create_model(Account)
         Account.objects.create(balance=10, name="café 19")
-        assert many.count() == Account.objects.filter(name__regex=r"\y19").update(balance=1) == 1
-        with pytest.raises(DataError, match="too complex"):
+        assert many.count() == 1
+        with pytest.raises(NotSupportedError, match=r"pg2_regex.*protocol version 7"):
             many.update(balance=2)
     with node_that_speaks(QUICK_REGEX_SINCE, tmp_path) as connection:
         eventually(lambda: value_of(connection, "SELECT version FROM _raftsqlite_protocol") == [(7,)], "protocol 7")
