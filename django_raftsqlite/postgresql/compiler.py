@@ -29,6 +29,7 @@ from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.calls import djangos_field
 from .expressions.casts import coerced
+from .expressions.memo import memo, with_memo
 from .expressions.sql import fill, ordinary
 from .expressions.wide_decimals import as_written
 from .grouping import GroupingByKeys, source_of_extremes
@@ -62,6 +63,8 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
     def compile(self, node: Any) -> Any:
         if type(node) is Col or (type(node) is WhereNode and all(map(_is_plain_equality, node.children))):
             return super().compile(node)
+        if memo.get() is None:
+            return with_memo(Translating.compile, self, node)
         if isinstance(node, WhereNode) and (node is self.query.where or node is getattr(self, "where", None)):
             if not isinstance(self, _Writing):
                 node = with_semi_joins(node, self)
@@ -178,7 +181,7 @@ class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, p
         if self.selects_exactly or self.column_types:
             for place, (node, _, alias) in enumerate(select):
                 with suppress(EmptyResultSet, FullResultSet):
-                    if sql := self._column(node, self.column_types.get(place)):
+                    if sql := with_memo(self._column, node, self.column_types.get(place)):
                         select[place] = (node, sql, alias)
         return select, *others
 

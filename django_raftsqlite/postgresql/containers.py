@@ -17,6 +17,7 @@ from django.db.models.functions import Coalesce
 
 from .. import exceptions
 from .expressions.calls import djangos_field
+from .expressions.memo import memoized
 from .expressions.types import (
     MOMENTS,
     NUMBERS,
@@ -45,10 +46,14 @@ def field_of(expression: Any) -> Any:
     field = declared_field(expression)
     # Django may have inferred these from the argument of a call such as cardinality() or date_part().
     if type(expression) is not Col and (is_container(field) or isinstance(field, DurationField)):
-        for each in passed_on(expression):
-            if djangos_field(each) is field:
-                return field_of(each)
+        field = declared_field(_origin(expression))
     return column_field(field) if isinstance(field, Field) else None
+
+
+@memoized
+def _origin(node: Any) -> Any:
+    """Return the innermost expression from which a node has both its value and its ``output_field``."""
+    return next((_origin(each) for each in passed_on(node) if djangos_field(each) is djangos_field(node)), node)
 
 
 def is_json(field: Any) -> bool:

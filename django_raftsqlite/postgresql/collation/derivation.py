@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from types import NoneType
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from django.db.models.sql import InsertQuery
 
 from ...sqlite.text import has_keyword
 from ..expressions import types
+from ..expressions.memo import memoized
 from ..expressions.sql import Rewritten
 from ..functions.collation import CASELESS, EN_US, ICU
 from ..translations import writes_own_sql
@@ -58,13 +60,21 @@ def collation_of(compiler: Any, *operands: Any) -> str | None:
         return None
     if len(texts) < len(operands) and not all(is_text(each) or _is_untyped(each) for each in operands):
         return None
-    reasons = (reason for each in texts for reason in _reasons(each, compiler.connection, is_whole=True))
-    _, name = max(reasons, key=lambda reason: reason[0], default=(_DEFAULT, "default"))
+    _, name = _strongest(_reason(each, compiler.connection, True) for each in texts) or (_DEFAULT, "default")
     name = default_collation(compiler) if name == "default" else name
     return name if name in _OURS else None
 
 
-def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[int, str]]:
+def _strongest(reasons: Iterable[tuple[int, str] | None]) -> tuple[int, str] | None:
+    return max(filter(None, reasons), key=itemgetter(0), default=None)
+
+
+@memoized
+def _reason(node: Any, connection: Any, is_whole: bool) -> tuple[int, str] | None:
+    return _strongest(_reasons(node, connection, is_whole=is_whole))
+
+
+def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[int, str] | None]:
     """Yield each collation within a text, with its rank. ``is_whole`` says that no function has changed the text."""
 
     def named(name: str) -> str:
@@ -81,11 +91,11 @@ def _reasons(node: Any, connection: Any, *, is_whole: bool) -> Iterator[tuple[in
             yield (_KEY, BINARY) if is_whole and _is_key(node.target) else (_DEFAULT, "default")
     elif passed := types.passed_on(node):
         for each in passed:
-            yield from _reasons(each, connection, is_whole=is_whole)
+            yield _reason(each, connection, is_whole)
     elif hasattr(node, "get_source_expressions") and (sources := node.get_source_expressions()):
         yield _DEFAULT, "default"
         for each in filter(is_text, getattr(node, "source_expressions", sources)):
-            yield from _reasons(each, connection, is_whole=False)
+            yield _reason(each, connection, False)
 
 
 def _is_key(field: Any) -> bool:

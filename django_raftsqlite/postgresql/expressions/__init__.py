@@ -1,6 +1,6 @@
 """The translations of the expressions and lookups of ``django.db.models``. ``translations.ORDER`` lists them.
 
-- ``types`` finds the type that PostgreSQL gives an expression, and ``sql`` composes SQL.
+- ``types`` finds the type that PostgreSQL gives an expression, ``memo`` remembers it, and ``sql`` composes SQL.
 - ``decimals`` computes `numeric` exactly, and ``numbers`` checks integers and floats.
 - ``casts`` converts between types, also where the branches of an expression differ.
 - ``text`` and ``times`` hold the lookups and functions on those types, and ``now`` the present time.

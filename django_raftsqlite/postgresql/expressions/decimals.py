@@ -24,6 +24,7 @@ from ..functions.decimals import STORED_DIGITS, as_text, to_sqlite
 from ..translations import Sql, is_customized, translates
 from . import types
 from .float4 import is_real
+from .memo import memoized
 from .sql import NO_COLLATION, Rewritten, Writer, argument, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
@@ -41,6 +42,7 @@ _FUNCTIONS: Final[dict[type, str]] = {
 AGGREGATES: Final = (models.Sum, models.Avg, models.StdDev, models.Variance)
 
 
+@memoized
 def is_computed(node: Any) -> bool:
     """Return whether a node is a `numeric` whose number form may lack some of its digits or places."""
     found = type_of(node)

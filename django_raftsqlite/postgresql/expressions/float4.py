@@ -10,6 +10,7 @@ from django.db.models.expressions import CombinedExpression
 from ..functions.words import shortest
 from ..translations import Sql, translates
 from . import types
+from .memo import memoized
 from .sql import Rewritten, call, ordinary
 
 _FUNCTIONS: Final = frozenset({"ts_rank", "ts_rank_cd", "similarity", "word_similarity", "strict_word_similarity"})
@@ -21,6 +22,7 @@ def function_name(node: Any) -> str:
     return str(node.extra.get("function", node.function)).lower()
 
 
+@memoized
 def is_real(node: Any) -> bool:
     """Return whether PostgreSQL computes an expression in single precision."""
     if unwrap := types.rule_for(types.WRAPPED, node):

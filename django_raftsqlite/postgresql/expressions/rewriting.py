@@ -20,6 +20,7 @@ from django.utils import timezone
 
 from ..shortcuts import Shortcut
 from ..translations import Sql, Translation, is_customized
+from .memo import memoized
 from .sql import Rewritten, Writer, fill, ordinary
 
 _T = TypeVar("_T")
@@ -117,14 +118,20 @@ def _children(node: Any) -> list[Any]:
 
 def walk(node: Any) -> Iterator[Any]:
     """Yield a node and all nodes whose SQL it contains, except those within a subquery."""
-    yield node
-    for child in _children(node):
-        yield from walk(child)
+    rest = [node]
+    while rest:
+        yield (each := rest.pop())
+        rest += reversed(_children(each))
+
+
+@memoized
+def _depth(node: Any) -> int:
+    return 1 + max(map(_depth, _children(node)), default=-1)
 
 
 def is_deep(node: Any, levels: int = 10) -> bool:
     """Return whether a node has too many levels for a rewrite, whose SQL grows faster than the node."""
-    return levels < 0 or any(is_deep(child, levels - 1) for child in _children(node))
+    return _depth(node) > levels
 
 
 def may_repeat(node: Any) -> bool:

@@ -24,6 +24,7 @@ from django.db.models.sql import Query
 from ..functions.decimals import checked, places_of
 from ..translations import is_customized, stock_bases, writes_own_sql
 from . import calls, formulas
+from .memo import memoized
 
 
 class Type(NamedTuple):
@@ -82,8 +83,13 @@ def type_of_field(field: Any) -> Type:
 
 def declared_field(node: Any) -> Any:
     """Return a node's ``output_field``, or None. For a call of an everyday function, return that of its result."""
+    return _field_of_call(node) if isinstance(node, _MAY_CALL) and writes_own_sql(node) else calls.djangos_field(node)
+
+
+@memoized
+def _field_of_call(node: Any) -> Any:
     field = calls.djangos_field(node)
-    if not (isinstance(node, _MAY_CALL) and writes_own_sql(node) and (name := calls.function_of(node))):
+    if not (name := calls.function_of(node)):
         return field
     result = calls.result_of(name, map(declared_field, getattr(node, "source_expressions", ())))
     declared, kind = type_of_field(field).kind, type_of_field(result).kind
@@ -94,6 +100,7 @@ def declared_field(node: Any) -> Any:
 _MAY_CALL: Final = (models.Func, RawSQL)
 
 
+@memoized
 def type_of(node: Any) -> Type:
     """Return the type of a resolved expression."""
     rule = rule_for(_RULES, node)
@@ -125,15 +132,14 @@ def formula_of(node: Any) -> Any:
     """Return Django's expression for a project's own Func that computes a `numeric`, or else None."""
     if not isinstance(node, models.Func) or not writes_own_sql(node):
         return None
-    # Without this cache, the time would multiply with each level of nesting. A copy may have other arguments.
-    sources, found = vars(node).get("_raftsqlite_formula", (None, None))
-    if sources is None or list(map(id, sources)) != list(map(id, node.source_expressions)):
-        found = formulas.expression_of(node)
-        kinds = {type_of(each).kind for each in node.source_expressions} if found is not None else {"other"}
-        if not kinds <= {"integer", "numeric"} or type_of(found).kind != "numeric":
-            found = None
-        vars(node)["_raftsqlite_formula"] = list(node.source_expressions), found
-    return found
+    return _formula_of(node)
+
+
+@memoized
+def _formula_of(node: Any) -> Any:
+    found = formulas.expression_of(node)
+    kinds = {type_of(each).kind for each in node.source_expressions} if found is not None else {"other"}
+    return found if kinds <= {"integer", "numeric"} and type_of(found).kind == "numeric" else None
 
 
 def rule_for(rules: dict[type, Any], node: Any) -> Any:

@@ -1,0 +1,62 @@
+"""The work of compiling a query grows with its size, and no faster."""
+
+from __future__ import annotations
+
+import cProfile
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db.models import Case, F, Func, Q, Sum, Value, When
+from django.db.models.functions import Coalesce, Concat, Greatest, Round
+from django.db.utils import ConnectionHandler
+
+from tests.support import setups
+
+from .models import Item
+
+NESTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
+    "integers": ("number", lambda inner: inner + F("number")),
+    "decimals": ("price", lambda inner: inner + F("price")),
+    "floats": ("ratio", lambda inner: inner * F("ratio")),
+    "sums": ("price", lambda inner: inner + Sum("price")),
+    "times": ("start", lambda inner: inner + timedelta(1)),
+    "rounding": ("price", lambda inner: Round(inner, 2)),
+    "choices": ("price", lambda inner: Coalesce(inner, "price")),
+    "cases": ("number", lambda inner: Case(When(Q(number=1), then=2), default=inner)),
+    "texts": ("name", lambda inner: Concat(inner, Value("a"))),
+    "greatest": ("name", lambda inner: Greatest(inner, "code")),
+    "documents": ("data", lambda inner: Coalesce(inner, "data")),
+    "formulas": ("price", lambda inner: Func(inner, template="(%(expressions)s * 2)")),
+}
+
+
+@pytest.fixture
+def connection(tmp_path: Any) -> Any:
+    settings = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "unused", "OPTIONS": {**setups.POSTGRESQL}}
+    return ConnectionHandler({"default": settings})["default"]
+
+
+@pytest.mark.parametrize("name", NESTINGS)
+def test_each_further_level_adds_the_same_number_of_calls(connection: Any, name: str) -> None:
+    def calls(levels: int) -> int:
+        column, nest = NESTINGS[name]
+        node = F(column)
+        for _ in range(levels):
+            node = nest(node)
+        compiler = Item.objects.values(x=node).order_by("x").query.get_compiler(connection=connection)
+        with cProfile.Profile() as profile:
+            compiler.as_sql()
+        ours = (each for each in profile.getstats() if "django_raftsqlite" in getattr(each.code, "co_filename", ""))
+        return sum(each.callcount for each in ours)
+
+    _imports, small, middle, large = map(calls, (2, 12, 24, 36))
+    assert large - middle <= 1.05 * (middle - small)
+
+
+def test_a_changed_node_gets_its_new_type(connection: Any) -> None:
+    query = Item.objects.values(x=F("number") + F("number")).query
+    assert "pg1_integer" in query.get_compiler(connection=connection).as_sql()[0]
+    query.annotations["x"].rhs = query.resolve_ref("ratio")
+    assert "pg1_float" in query.get_compiler(connection=connection).as_sql()[0]
