@@ -39,6 +39,7 @@ from .semi_joins import with_semi_joins
 from .shortcuts import Shortcut
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
+_EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
 _Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 """The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 
@@ -61,7 +62,9 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         return getattr(self.query, "selects_exactly", False)
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col or (type(node) is WhereNode and all(map(_is_plain_equality, node.children))):
+        if type(node) is Col or _compares_scalars(node):
+            return super(plain_compiler.WithinLimits, self).compile(node)
+        if type(node) is WhereNode and all(map(_is_plain_equality, node.children)):
             return super().compile(node)
         if memo.get() is None:
             return with_memo(Translating.compile, self, node)
@@ -93,9 +96,19 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         return converters
 
 
+def _compares_scalars(node: Any) -> bool:
+    """Return whether a node says that a simple column equals an integer or a text. No translation changes that."""
+    return (
+        type(node) in _EQUALITIES
+        and type(node.rhs) in {int, str}
+        and type(node.lhs) is Col
+        and type(types.column_field(node.lhs.output_field)) in types.SIMPLE_FIELDS
+    )
+
+
 def _is_plain_equality(node: Any) -> bool:
     """Return whether a condition is of the most frequent kind, which needs no further term to use an index."""
-    return type(node) in {Exact, IntegerFieldExact, RelatedExact} and type(node.rhs) is not bool
+    return type(node) in _EQUALITIES and type(node.rhs) is not bool
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from .expressions.memo import memoized
 from .expressions.types import (
     MOMENTS,
     NUMBERS,
+    SIMPLE_FIELDS,
     WRAPPED,
     column_field,
     declared_field,
@@ -69,7 +70,7 @@ def is_array(field: Any) -> bool:
 
 def is_container(field: Any) -> bool:
     """Return whether a field stores JSON or arrays."""
-    return is_json(field) or is_array(field)
+    return type(field) not in SIMPLE_FIELDS and (is_json(field) or is_array(field))
 
 
 def element_field(field: Any) -> Any:

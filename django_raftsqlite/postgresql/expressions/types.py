@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from django.conf import settings
 from django.db import models
 from django.db.models import functions
-from django.db.models.expressions import CombinedExpression, DatabaseDefault, RawSQL, Ref, TemporalSubtraction
+from django.db.models.expressions import Col, CombinedExpression, DatabaseDefault, RawSQL, Ref, TemporalSubtraction
 from django.db.models.functions.datetime import TruncBase
 from django.db.models.functions.mixins import FixDecimalInputMixin
 from django.db.models.functions.window import LagLeadFunction
@@ -59,21 +59,29 @@ _KINDS: Final = {
     "GenericIPAddressField": Type("inet"),
     "DecimalField": NUMERIC,
 }
+SIMPLE_FIELDS: Final[dict[type, Type]] = {
+    **{getattr(models, name): found for name, found in _KINDS.items() if found.kind not in {"numeric", "json"}},
+    **dict.fromkeys((models.EmailField, models.URLField), TEXT),
+}
+"""Django's own classes of scalar fields whose type depends on no argument. Most values pass only this table."""
 
 
 def column_field(field: Any) -> Any:
     """Return the field that defines a column's type: the target of a foreign key, or a generated field's output."""
-    while True:
+    while type(field) not in SIMPLE_FIELDS:
         if isinstance(field, models.ForeignKey):
             field = field.target_field
         elif field.generated:
             field = field.output_field
         else:
-            return field
+            break
+    return field
 
 
 def type_of_field(field: Any) -> Type:
     """Return the type of a field's column."""
+    if type(field) in SIMPLE_FIELDS:
+        return SIMPLE_FIELDS[type(field)]
     if not isinstance(field, models.Field):
         return OTHER
     field = column_field(field)
@@ -100,9 +108,13 @@ def _field_of_call(node: Any) -> Any:
 _MAY_CALL: Final = (models.Func, RawSQL)
 
 
-@memoized
 def type_of(node: Any) -> Type:
     """Return the type of a resolved expression."""
+    return type_of_field(node.output_field) if type(node) is Col else _type_of(node)
+
+
+@memoized
+def _type_of(node: Any) -> Type:
     rule = rule_for(_RULES, node)
     found = (rule and rule(node)) or type_of_field(declared_field(node))
     return NUMERIC if found.kind == "numeric" and rule is None and _has_unknown_places(node) else found
