@@ -76,7 +76,7 @@ def edit(request: HttpRequest) -> HttpResponse:
         "groups": random.sample(range(1, GROUPS), 2),
         "user_permissions": random.sample(range(1, 100), 3),
     }
-    post = RequestFactory().post("/", form)
+    post = RequestFactory(HTTP_HOST=request.get_host()).post("/", form)
     post.user, post._messages, post._dont_enforce_csrf_checks = request.user, request._messages, True
     assert admin.site.get_model_admin(User).changeform_view(post, str(pk)).status_code == 302
     return HttpResponse("ok")
