@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet
+from django.db import models
 from django.db.models import Aggregate
 from django.db.models.expressions import Col
 from django.db.models.fields.tuple_lookups import TupleIn
@@ -18,6 +19,13 @@ __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInser
 _LONGEST_CHAIN: Final = 64
 """The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
 _MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
+_KEYS: Final = frozenset((models.ForeignKey, models.OneToOneField))
+_AS_STORED: Final = frozenset(
+    each
+    for each in vars(models.fields).values()
+    if isinstance(each, type)
+    and issubclass(each, models.CharField | models.TextField | models.IntegerField | models.FloatField)
+)
 
 
 class WithinLimits(compiler.SQLCompiler):
@@ -32,6 +40,12 @@ class WithinLimits(compiler.SQLCompiler):
             return self._among_rows(list(node.lhs), node.rhs)
         # Only the conditions of indexes and constraints have no aliases, and their stored SQL must not change.
         return super().compile(regrouped(node) if getattr(self.query, "alias_cols", True) else node)
+
+    def get_converters(self, expressions: Any) -> Any:
+        # Django skips None, but for any other column it asks the field and each class of the operations.
+        if self.connection.ops.get_db_converters.__module__.startswith(("django.", "django_raftsqlite.")):
+            expressions = [None if _needs_no_converter(each) else each for each in expressions]
+        return super().get_converters(expressions)
 
     def _among_rows(self, columns: list[Any], rows: Any) -> Any:
         """Return the SQL that finds prefetched or composite keys, for each of which Django 5.2 would write an OR."""
@@ -48,6 +62,16 @@ class WithinLimits(compiler.SQLCompiler):
         # Without the SELECT, SQLite uses no index.
         sql = f"{names} IN (SELECT * FROM (VALUES {', '.join(values)}))"
         return sql, tuple(each for parts in lists for _, params in parts for each in params)
+
+
+def _needs_no_converter(node: Any) -> bool:
+    """Return whether a node is the column of one of Django's own fields for texts, integers or floats."""
+    if type(node) is not Col or type(field := node.output_field) not in _AS_STORED:
+        return False
+    target = node.target
+    if target is not field and (type(target) not in _KEYS or hasattr(target, "from_db_value")):
+        return False
+    return not hasattr(field, "from_db_value")
 
 
 def regrouped(node: Any) -> Any:

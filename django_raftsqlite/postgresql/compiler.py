@@ -171,8 +171,8 @@ class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, p
         return extra_select, *self.in_index_order(order_by, group_by)
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col:  # by far the most frequent node, and none of our compilers changes it
-            return super(plain_compiler.WithinLimits, self).compile(node)
+        if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
+            return node.as_sql(self, self.connection)
         sql = super().compile(node)
         if self.extremes_from and isinstance(node, Min | Max):
             return fill("(SELECT {0} FROM {1})", sql, self.extremes_from)

@@ -132,7 +132,7 @@ class ContainerOperations:
         return computed(jsonb.canonical, super().adapt_json_value(value, encoder))  # type: ignore[misc]
 
     def get_db_converters(self, expression: Any) -> list[Any]:
-        if type(expression) is Col and type(declared_field(expression)).__module__ == Field.__module__:  # a scalar
+        if type(expression) is Col and type(expression.output_field).__module__ == Field.__module__:  # a scalar
             return super().get_db_converters(expression)  # type: ignore[misc, no-any-return]
         field, connection = field_of(expression), self.connection
         if not is_array(field):
