@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import django
 from django.core.exceptions import EmptyResultSet
 from django.db import models
 from django.db.models import Aggregate
@@ -19,6 +20,8 @@ __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInser
 _LONGEST_CHAIN: Final = 64
 """The most conditions in a row. Each adds a level to an expression, and SQLite allows 1,000 with all subqueries."""
 _MAY_BE_LONG: Final[Any] = (WhereNode, Aggregate, TupleIn)
+Parameters: Any = tuple if django.VERSION >= (6, 0) else list
+"""The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 _KEYS: Final = frozenset((models.ForeignKey, models.OneToOneField))
 _AS_STORED: Final = frozenset(
     each
@@ -33,6 +36,10 @@ class WithinLimits(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
+            table, column = node.alias, node.target.column
+            is_usual = table and table in self.query.table_map and '"' not in table + column
+            if is_usual and Col.as_sql.__module__ == Col.__module__:  # unless a library has replaced the method
+                return f'"{table}"."{column}"', Parameters()
             return node.as_sql(self, self.connection)
         if not isinstance(node, _MAY_BE_LONG):
             return super().compile(node)

@@ -8,7 +8,6 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any
 
-import django
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import ProgrammingError
 from django.db.models import DurationField, FloatField, Max, Min, Value
@@ -40,8 +39,6 @@ from .shortcuts import Shortcut
 from .translations import Sql, is_customized, translations_of, writes_own_sql
 
 _EQUALITIES = frozenset((Exact, IntegerFieldExact, RelatedExact))
-_Parameters: Any = tuple if django.VERSION >= (6, 0) else list
-"""The type in which Django's own expressions return parameters. Custom lookups add such sequences with `+`."""
 
 
 class Translating(Narrowing, plain_compiler.WithinLimits):
@@ -79,9 +76,9 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
         if translations and not is_customized(node):
             for translation in translations:
                 if (found := translation(node, self)) is not None:
-                    return found[0], _Parameters(found[1])
+                    return found[0], plain_compiler.Parameters(found[1])
         if writes_own_sql(node) and (found := own_sql.translation(node, self)) is not None:
-            return found[0], _Parameters(found[1])
+            return found[0], plain_compiler.Parameters(found[1])
         return search.plain_call(node, self) or super().compile(node)
 
     def get_converters(self, expressions: Any) -> Any:
@@ -171,8 +168,8 @@ class SQLCompiler(Translating, GroupingByValue, SortingByKeys, GroupingByKeys, p
         return extra_select, *self.in_index_order(order_by, group_by)
 
     def compile(self, node: Any) -> Any:
-        if type(node) is Col and not hasattr(node, "as_sqlite"):  # by far the most frequent node
-            return node.as_sql(self, self.connection)
+        if type(node) is Col:  # by far the most frequent node, and no translation changes it
+            return plain_compiler.WithinLimits.compile(self, node)
         sql = super().compile(node)
         if self.extremes_from and isinstance(node, Min | Max):
             return fill("(SELECT {0} FROM {1})", sql, self.extremes_from)
