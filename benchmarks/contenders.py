@@ -13,6 +13,7 @@ from typing import Any
 import psutil  # type: ignore[import-untyped]
 
 from tests.process.cluster import Cluster, ClusterNode, Worker
+from tests.support import setups
 
 from .postgresql import PostgresqlGroup, PostgresqlMissing
 
@@ -141,6 +142,7 @@ class Field:
 
     def group(self, size: int, *, fill: bool = True, **options: Any) -> Cluster:
         """A started group with data in it."""
+        options = setups.BACK_TO_BARE | options
         cluster = Cluster(self.folder / f"group{len(self._clusters)}", size, module=WORKER, **options)
         self._clusters.append(cluster)
         cluster.start(migrate=False)
