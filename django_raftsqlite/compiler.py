@@ -25,7 +25,7 @@ Parameters: Any = tuple if django.VERSION >= (6, 0) else list
 _KEYS: Final = frozenset((models.ForeignKey, models.OneToOneField))
 _AS_STORED: Final = frozenset(
     each
-    for each in vars(models.fields).values()
+    for each in map(vars(models).get, models.__all__)
     if isinstance(each, type)
     and issubclass(each, models.CharField | models.TextField | models.IntegerField | models.FloatField)
 )

@@ -60,3 +60,16 @@ def test_a_changed_node_gets_its_new_type(connection: Any) -> None:
     assert "pg1_integer" in query.get_compiler(connection=connection).as_sql()[0]
     query.annotations["x"].rhs = query.resolve_ref("ratio")
     assert "pg1_float" in query.get_compiler(connection=connection).as_sql()[0]
+
+
+@pytest.mark.parametrize("name", ["name", "parent"])
+def test_a_converter_that_a_library_adds_to_a_simple_field_runs(connection: Any, monkeypatch: Any, name: str) -> None:
+    field = Item._meta.get_field(name)
+    monkeypatch.setattr(field, "from_db_value", print, raising=False)
+    compiler = Item.objects.all().query.get_compiler(connection=connection)
+    assert compiler.get_converters([field.cached_col]) == {0: ([print], field.cached_col)}
+
+
+def test_a_librarys_sql_for_columns_stays_in_force(connection: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("django.db.models.expressions.Col.as_sql", lambda *_: ("theirs", []))
+    assert "theirs" in Item.objects.all().query.get_compiler(connection=connection).as_sql()[0]
