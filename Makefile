@@ -236,12 +236,12 @@ bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of writ
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)
 
-GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP)) $(if $(LOCALE),--locale)
+GROWN = --customers $(or $(CUSTOMERS),50000) $(if $(ONLY),--only '$(ONLY)') $(if $(KEEP),--keep $(KEEP)) $(if $(filter 0,$(LOCALE)),--no-locale)
 
-bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder LOCALE=1 BESIDE=1 TIMES=10.
+bench-grown: $(INSTALLED)  ## A grown shop's pages, searches and reports, beside PostgreSQL: CUSTOMERS=50000 ONLY="page:|admin:" KEEP=folder LOCALE=0 BESIDE=1 TIMES=10.
 	$(BIN)/python -m benchmarks.grown.pages $(GROWN) $(if $(BESIDE),--beside) $(if $(TIMES),--times $(TIMES))
 
-bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes and long jobs: CUSTOMERS=50000 ONLY=job: KEEP=folder LOCALE=1 SAVES="10000 100000". WHEEL=file adds a release.
+bench-chores: $(INSTALLED)  ## How long the grown shop's visitors wait during bulk writes and long jobs: CUSTOMERS=50000 ONLY=job: KEEP=folder LOCALE=0 SAVES="10000 100000". WHEEL=file adds a release.
 	$(BIN)/python -m benchmarks.grown.chores $(GROWN) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(SAVES),--saves $(SAVES))
 
 bench-copy: $(INSTALLED)  ## Time and memory of raft copy from and to PostgreSQL, beside dumpdata and loaddata: ROWS=1000000.

@@ -17,8 +17,7 @@ from unittest import mock
 import apsw
 import pysyncobj.syncobj as library
 
-from django_raftsqlite.common import disks, files, priority
-from django_raftsqlite.common.interruptions import Condition
+from django_raftsqlite.common import disks, files, interruptions, priority
 from django_raftsqlite.dbapi import cooperative, transaction
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
@@ -174,10 +173,11 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in ("time", "threading", "queue", "secrets"):
                 if getattr(module, name, None) is sys.modules[name]:
                     put(module, name, getattr(threads, name))
-            if getattr(module, "Condition", None) is Condition:
+            if getattr(module, "Condition", None) is interruptions.Condition:
                 put(module, "Condition", threads.threading.Condition)
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
+        put(interruptions, "_interruption_in", lambda _: None)  # a killed process unwinds, but must not clean up
         for each in (holders, leases, lease_page, calls, process):
             put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())
         for each in (host, calls, transaction, cooperative):
