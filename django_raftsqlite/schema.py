@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
 from django.db import OperationalError, transaction
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as SQLiteSchemaEditor
 from django.db.backends.utils import strip_quotes
 from django.db.models import OrderBy
 
 from .migrating.advice import advice_for
-from .migrating.declarations import require_fields, without_stale
+from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, dropping_columns
 from .migrating.foreign_keys import WrittenTables
 from .migrating.in_place import InPlace
+from .migrating.rebuild import Participant, Rebuild
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
-from .migrating.stored import without_parts
-from .migrating.undeclared import Undeclared, replacing_kept, with_clauses
-from .postgresql.collation.editor import CompanionEditor
-from .sqlite.sql.create_table import Clause
+from .migrating.undeclared import KeepingUndeclared, Undeclared, replacing_kept
+from .postgresql.collation.companions import Companion
+from .postgresql.collation.editor import COLLATION_OPERATION, missing_companions, update_companions
+from .postgresql.inverted.editor import KeepingEntries, reconcile
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -31,8 +33,6 @@ SELECT app, name FROM django_migrations AS newest
 WHERE id = (SELECT max(id) FROM django_migrations)
 AND EXISTS (SELECT 1 FROM django_migrations WHERE id < newest.id AND app = newest.app AND name = newest.name)
 """
-_COPY_COUNTER = "INSERT INTO sqlite_sequence SELECT 'new__' || name, seq FROM sqlite_sequence WHERE name = ?"
-"""Gives a table's counter to the copy that Django builds, which would otherwise repeat the ids of deleted rows."""
 _MERGE_COUNTERS = """
 DELETE FROM sqlite_sequence
 WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 ORDER BY seq DESC)
@@ -40,7 +40,7 @@ WHERE name = ?1 AND rowid != (SELECT rowid FROM sqlite_sequence WHERE name = ?1 
 """Keeps the highest counter of a renamed table. A restore to before the renaming leaves one under the new name."""
 
 
-class DatabaseSchemaEditor(CompanionEditor):
+class DatabaseSchemaEditor(SQLiteSchemaEditor):
     """Django's SQLite schema editor for a database that others write to meanwhile.
 
     It remakes tables with ``PRAGMA foreign_keys = OFF``, which the driver sends along with the transaction, so that
@@ -54,8 +54,11 @@ class DatabaseSchemaEditor(CompanionEditor):
     """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
     """The name of the constraint that the running rebuild is meant to drop."""
-    _kept: Sequence[Clause] = ()
-    """What the running rebuild adds to the model's definition of the table."""
+    _participants: tuple[type[Participant], ...] = (KeepingUndeclared, KeepingEntries)
+    """What takes part in each rebuild, from the outermost to the innermost."""
+    _rebuild: Rebuild | None = None
+    _missing_companions: list[Companion] | None = None
+    """What was missing before the first statement, or None until that runs."""
     _deleted_tables: tuple[str, ...] = ()
 
     def __enter__(self):
@@ -97,7 +100,7 @@ class DatabaseSchemaEditor(CompanionEditor):
                     for table in self._deleted_tables:
                         drop_references(self, table)
                     self._check()
-                    self.update_derived_indexes()
+                    self._update_derived_indexes()
             except BaseException as error:
                 BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
                 raise
@@ -122,6 +125,19 @@ class DatabaseSchemaEditor(CompanionEditor):
                     f"Another process has applied {app}.{name} meanwhile, so this attempt is rolled back. Run "
                     'migrate again. With "django_raftsqlite" first in INSTALLED_APPS, migrate waits for other runs.'
                 )
+
+    def execute(self, sql: Any, params: Any = ()) -> None:
+        if isinstance(sql, str) and COLLATION_OPERATION.fullmatch(sql):
+            return
+        if self._missing_companions is None and not self.collect_sql:
+            self._missing_companions = missing_companions(self)
+        super().execute(sql, params)
+
+    def _update_derived_indexes(self) -> None:
+        """Make the inverted indexes and those of the collation follow this editor's changes."""
+        if self._missing_companions is not None:
+            reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
+            update_companions(self, self._missing_companions)
 
     # ---- changes in place
 
@@ -150,7 +166,7 @@ class DatabaseSchemaEditor(CompanionEditor):
 
     def delete_model(self, model, handle_autom2m=True):
         super().delete_model(model, handle_autom2m)
-        if handle_autom2m and self.keeps_undeclared and not self.collect_sql:  # otherwise, it is being rebuilt
+        if self._rebuild is None and self.keeps_undeclared and not self.collect_sql:
             self._deleted_tables += (strip_quotes(model._meta.db_table),)
 
     def add_constraint(self, model, constraint):
@@ -169,26 +185,15 @@ class DatabaseSchemaEditor(CompanionEditor):
     def _remake_table(
         self, model: Any, create_field: Any = None, delete_field: Any = None, alter_fields: Any = None
     ) -> None:
-        altered = alter_fields or []
-        former = [old for old, _ in altered]
-        coming = [new for _, new in altered] + ([create_field] if create_field else [])
-        # Otherwise, what others write between the copy and the DROP TABLE would be lost.
-        with self.one_transaction(), ExitStack() as stack:
-            stack.enter_context(without_stale(model, [delete_field] if delete_field else former, coming))
-            if not self.collect_sql:
-                undeclared = Undeclared(self, model, former)
-                leaving = [old.column for old, new in altered if old.column != new.column]
-                leaving += [delete_field.column] if delete_field else []
-                stack.enter_context(without_parts(self, undeclared.views(leaving)))
-                self._kept = stack.enter_context(undeclared.across_rebuild(altered, delete_field))
-                stack.callback(setattr, self, "_kept", ())
-            self._copy_counter(model._meta.db_table)
-            super()._remake_table(model, create_field, delete_field, alter_fields)
+        self._rebuild = Rebuild(self, model, create_field, delete_field, alter_fields or [])
+        try:
+            self._rebuild.run()
+        finally:
+            self._rebuild = None
 
-    def execute(self, sql: Any, params: Any = ()) -> None:
-        if self._kept and str(sql).startswith(('CREATE TABLE "new__', 'INSERT INTO "new__')):
-            sql = with_clauses(str(sql), self._kept)
-        super().execute(sql, params)
+    def table_sql(self, model):
+        sql, params = super().table_sql(model)
+        return self._rebuild.definition(sql) if self._rebuild else sql, params
 
     def _alter_many_to_many(self, model, old_field, new_field, strict):
         through, new_name = old_field.remote_field.through, new_field.remote_field.through._meta.db_table
@@ -210,13 +215,9 @@ class DatabaseSchemaEditor(CompanionEditor):
 
     def alter_db_table(self, model, old_db_table, new_db_table):
         super().alter_db_table(model, old_db_table, new_db_table)
-        self.change_counters(_MERGE_COUNTERS, new_db_table)
+        self._change_counters(_MERGE_COUNTERS, new_db_table)
 
-    def _copy_counter(self, table: str) -> None:
-        """Give a table's counter of ids to the copy that a rebuild is about to create."""
-        self.change_counters(_COPY_COUNTER, table)
-
-    def change_counters(self, sql: str, table: str) -> None:
+    def _change_counters(self, sql: str, table: str) -> None:
         """Run a statement on a table's row in ``sqlite_sequence``, if the database has any counter of ids."""
         if not self.collect_sql and self.look_up("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):
             self.look_up(sql, strip_quotes(table))

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import Any
 
-from ..sqlite.sql.create_table import joined, written_columns
+import django
+from django.db import NotSupportedError
+from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as DjangoEditor
+from django.db.backends.utils import strip_quotes
+
+from ..sqlite.sql.create_table import Clause, clauses_of, joined, split, written_columns
 from ..sqlite.text import has_keyword, quoted
+from .declarations import without_stale
 from .stored import Part, Table, views_of, without_parts
 
 COPY_PREFIX = "new__"
@@ -15,10 +23,132 @@ _COPY_COUNTER = f"INSERT INTO sqlite_sequence SELECT '{COPY_PREFIX}' || name, se
 """Gives a table's counter to its copy, which would otherwise repeat the ids of deleted rows."""
 
 
+class Participant:
+    """Something that must outlive a rebuild, or changes what it copies. An object serves one rebuild."""
+
+    def __init__(self, rebuild: Rebuild) -> None:
+        self.rebuild, self.editor = rebuild, rebuild.editor
+
+    def around(self) -> AbstractContextManager[None]:
+        """Return the context of all steps, within their transaction."""
+        return nullcontext()
+
+    def clauses(self) -> Sequence[Clause]:
+        """Return what the new table must have besides the model's definition. Its columns are copied too."""
+        return ()
+
+    def values(self) -> dict[str, str]:
+        """Return the SQL to copy in place of some of the old table's columns, by their names."""
+        return {}
+
+    def before_drop(self) -> None:
+        """Look at the old table and its filled copy."""
+
+
+class Rebuild:
+    """One rebuild of a model's ``table``, in which a field may be ``created``, ``deleted`` or ``altered``.
+
+    Django's procedure gets this object in place of the editor, so each step arrives as a call of its own. If the
+    steps are not the expected ones, NotSupportedError is raised, and the table stays as it was.
+    """
+
+    def __init__(
+        self, editor: Any, model: Any, created: Any, deleted: Any, altered: Sequence[tuple[Any, Any]]
+    ) -> None:
+        self.editor, self.model, self.table = editor, model, strip_quotes(model._meta.db_table)
+        self.created, self.deleted, self.altered = created, deleted, altered
+        self._steps = ["create", "copy", "drop", "rename"]
+        self._participants: list[Participant] = [each(self) for each in editor._participants]
+        self._added: list[Clause] = []
+
+    def run(self) -> None:
+        """Rebuild the table."""
+        editor = self.editor
+        leaving = [self.deleted] if self.deleted else [old for old, _ in self.altered]
+        coming = [new for _, new in self.altered] + ([self.created] if self.created else [])
+        # Otherwise, what others write between the copy and the DROP TABLE would be lost.
+        with editor.one_transaction(), without_stale(self.model, leaving, coming), ExitStack() as stack:
+            for each in self._participants:
+                stack.enter_context(each.around())
+            DjangoEditor._remake_table(self, self.model, self.created, self.deleted, self.altered)  # type: ignore[attr-defined]
+            if self._steps:
+                raise self._unexpected()
+
+    def definition(self, sql: str) -> str:
+        """Return the model's `CREATE TABLE` with the participants' clauses."""
+        head, _, options = split(sql)
+        return f"{head}({joined([*clauses_of(sql), *self._added])}){options}" if self._added else sql
+
+    # ---- what Django's procedure calls
+
+    def create_model(self, model: Any) -> None:
+        """Create the copy."""
+        self._begin("create")
+        self._added = [clause for each in self._participants for clause in each.clauses()]
+        self.editor._change_counters(_COPY_COUNTER, self.table)
+        self.editor.create_model(model)
+
+    def execute(self, sql: Any, params: Any = ()) -> None:
+        """Fill the copy, or create an index after the last step."""
+        if self._steps:
+            self._begin("copy")
+            sql = self._copying(str(sql))
+        self.editor.execute(sql, params)
+
+    def delete_model(self, model: Any, handle_autom2m: bool = True) -> None:
+        """Drop the old table."""
+        self._begin("drop")
+        for each in self._participants:
+            each.before_drop()
+        self.editor.delete_model(model, handle_autom2m=handle_autom2m)
+
+    def alter_db_table(self, model: Any, old: str, new: str) -> None:
+        """Give the table's name to the copy."""
+        self._begin("rename")
+        self.editor.alter_db_table(model, old, new)
+
+    @property
+    def deferred_sql(self) -> Any:
+        """The editor's statements that wait for the renaming."""
+        return self.editor.deferred_sql
+
+    @deferred_sql.setter
+    def deferred_sql(self, statements: Any) -> None:
+        self.editor.deferred_sql = statements
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.editor, name)
+
+    def _copying(self, sql: str) -> str:
+        """Return Django's `INSERT` with the participants' columns and values."""
+        quote = self.editor.quote_name
+        head, source = f"INSERT INTO {quote(COPY_PREFIX + self.table)} ", quote(self.table)
+        if not sql.startswith(f"{head}(") or not sql.endswith(f" FROM {source}"):
+            raise self._unexpected()
+        _, columns, rest = split(sql)
+        selected = rest.removeprefix(" SELECT ").removesuffix(f" FROM {source}")
+        more = "".join(f"{quoted(column)}, " for column in written_columns(self._added)).replace("%", "%%")
+        values = [f"{value} AS {quote(name)}" for each in self._participants for name, value in each.values().items()]
+        if values:  # of two columns with one name, the outer query reads the first
+            source = f"(SELECT {', '.join(values)}, * FROM {source})"
+        return f"{head}({more}{columns}) SELECT {more}{selected} FROM {source}"
+
+    def _begin(self, step: str) -> None:
+        if self._steps[:1] != [step]:
+            raise self._unexpected()
+        del self._steps[0]
+
+    def _unexpected(self) -> NotSupportedError:
+        return NotSupportedError(
+            f"The table {self.table} is not rebuilt, since Django {django.__version__} does that by unknown steps. "
+            "Upgrade django-raftsqlite, or go back to your previous Django."
+        )
+
+
 def rebuild_as(editor: Any, table: Table) -> None:
     """Give a table these clauses and parts, without a model. It keeps its columns."""
     with without_parts(editor, _dependents(editor, table)):
-        editor.change_counters(_COPY_COUNTER, table.name)
+        editor._change_counters(_COPY_COUNTER, table.name)
         for statement in _replacing(table):
             editor.execute(statement, None)
         editor.alter_db_table(None, COPY_PREFIX + table.name, table.name)

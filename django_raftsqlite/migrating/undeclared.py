@@ -14,19 +14,19 @@ from typing import Any
 from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
-from ..sqlite.sql.create_table import Clause, clauses_of, joined, written_columns
+from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import (
     folded,
     has_keyword,
     located_tokens,
     names,
-    outer_tokens,
     quoted,
     tokens,
     traits,
     without_comments,
 )
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
+from .rebuild import Participant
 from .reporting import inform, warn, warn_of_drop
 from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
 
@@ -171,6 +171,27 @@ class Undeclared:
         return found is not None and (bool(found[1]), found[2]) in self._keys
 
 
+class KeepingUndeclared(Participant):
+    """Carries a table's undeclared parts and its views across a rebuild, or names what is lost."""
+
+    _kept: Sequence[Clause] = ()
+
+    @contextmanager
+    def around(self) -> Iterator[None]:
+        if self.editor.collect_sql:
+            yield
+            return
+        altered, deleted = self.rebuild.altered, self.rebuild.deleted
+        undeclared = Undeclared(self.editor, self.rebuild.model, [old for old, _ in altered])
+        leaving = [old.column for old, new in altered if old.column != new.column]
+        views = undeclared.views(leaving + ([deleted.column] if deleted else []))
+        with without_parts(self.editor, views), undeclared.across_rebuild(altered, deleted) as self._kept:
+            yield
+
+    def clauses(self) -> Sequence[Clause]:
+        return self._kept
+
+
 def _column(field: Any) -> str:
     return folded(strip_quotes(field.column))
 
@@ -213,16 +234,6 @@ def _as_kept(clauses: Sequence[Clause]) -> list[Clause]:
         elif clause.kind != "NOT" or clause.column not in keys:
             kept.append(clause)
     return kept
-
-
-def with_clauses(sql: str, clauses: Sequence[Clause]) -> str:
-    """Return a rebuild's `CREATE TABLE` with more clauses, or its `INSERT` with their columns."""
-    opening, closing, *_ = (start for start, token in outer_tokens(sql) if token.text in {"(", ")"})
-    head, listed, tail = sql[: opening + 1], sql[opening + 1 : closing], sql[closing:]
-    if sql.startswith("CREATE"):
-        return f"{head}{joined([*clauses_of(sql), *clauses])}{tail}"
-    more = "".join(f"{quoted(column)}, " for column in written_columns(clauses)).replace("%", "%%")
-    return f"{head}{more}{listed}) SELECT {more}{tail.removeprefix(') SELECT ')}"
 
 
 def _has_values(editor: Any, table: str, column: str) -> bool:

@@ -7,8 +7,8 @@ from typing import Any
 
 from django.apps import apps
 from django.db import NotSupportedError, models
-from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
 
+from ..migrating.rebuild import COPY_PREFIX
 from .expressions.now import reads_clock
 
 
@@ -22,8 +22,9 @@ def _uses_clock(part: Any) -> bool:
 
 def _fault(model: Any, part: Any) -> str:
     kind = "column" if isinstance(part, models.Field) else "index" if isinstance(part, models.Index) else "constraint"
+    table = model._meta.db_table.removeprefix(COPY_PREFIX)
     return (
-        f"The {kind} {part.name} of {model._meta.db_table.removeprefix('new__')} uses the present time, which SQLite "
+        f"The {kind} {part.name} of {table} uses the present time, which SQLite "
         "allows only in queries and defaults. Remove it from the model, and run makemigrations. A validator can "
         "check new values instead."
     )
@@ -42,27 +43,8 @@ def _is_removed_later(model: Any, part: Any) -> bool:
     return not any(each.name == part.name and _uses_clock(each) for now in app.get_models() for each in _parts(now))
 
 
-def _refuse(model: Any, parts: list[Any]) -> None:
-    for part in filter(_uses_clock, parts):
-        if not _is_removed_later(model, part):
-            raise NotSupportedError(_fault(model, part))
-
-
-class ClockRefusal(DatabaseSchemaEditor):
-    """The part of the schema editor that refuses them by name."""
-
-    def create_model(self, model: Any) -> None:
-        _refuse(model, _parts(model))
-        super().create_model(model)
-
-    def add_constraint(self, model: Any, constraint: Any) -> None:
-        _refuse(model, [constraint])
-        super().add_constraint(model, constraint)
-
-    def add_index(self, model: Any, index: Any, *args: Any, **kwargs: Any) -> None:
-        _refuse(model, [index])
-        super().add_index(model, index, *args, **kwargs)
-
-    def add_field(self, model: Any, field: Any) -> None:
-        _refuse(model, [field])
-        super().add_field(model, field)
+def refuse_clock(model: Any, part: Any = None) -> None:
+    """Raise NotSupportedError if a new part uses the time, or else any part of a new model."""
+    for each in filter(_uses_clock, _parts(model) if part is None else [part]):
+        if not _is_removed_later(model, each):
+            raise NotSupportedError(_fault(model, each))

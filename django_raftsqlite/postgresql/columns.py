@@ -1,8 +1,10 @@
-"""The part of the schema editor that gives a column's values the column's type, length, places and range."""
+"""Gives a column's values the column's type, length, places and range, as PostgreSQL does in a migration."""
 
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from django.db import DataError, NotSupportedError, models
@@ -11,9 +13,8 @@ from django.db.models.expressions import Col
 from django.db.models.sql import Query
 from django.utils.ipv6 import clean_ipv6_address
 
+from ..migrating.rebuild import Participant
 from .assignment import assigned, assigned_expression
-from .constraints import unknown_sql
-from .container_schema import ContainerSchema
 from .containers import element_type, is_array, is_container
 from .expressions.containers import as_container
 from .expressions.search import search_type
@@ -55,109 +56,109 @@ def _changes_values(old: Any, new: Any) -> bool:
     return len(kinds) > 1 or any(before > after for before, after in zip(_limits(old), _limits(new), strict=True))
 
 
-class ColumnEditor(ContainerSchema):
-    """A schema editor that converts values as PostgreSQL does: for defaults, generated columns and altered fields.
+def with_assigned_default(editor: Any, field: Any) -> Any:
+    """Return a copy of a field whose ``db_default`` has the column's type."""
+    default, field = field._db_default_expression, copy.copy(field)
+    if not isinstance(default, models.Value):
+        field._db_default_expression = assigned_expression(field, default)
+    elif type_of_field(field).kind in {*NUMBERS, "text"}:
+        value = field.get_db_prep_save(as_written(field, default.value), editor.connection)
+        field._db_default_expression = models.Value(assigned(field, value, editor.connection))
+    elif default.value is not None:
+        # The result stays a constant, which ADD COLUMN needs and plain SQLite understands.
+        sql = _literal_sql(editor.connection, Query(None), assigned(field, default, editor.connection))
+        field._db_default_expression = models.Value(editor.look_up(f"SELECT {sql}")[0][0])
+    return field
 
-    ``_conversions`` has the old and new fields whose values the running ``alter_field()`` has yet to convert.
-    """
 
-    _conversions: list[tuple[Any, Any]] = []
+def generated_sql(editor: Any, field: Any) -> str:
+    """Return the clause of a generated column."""
+    expression = assigned_expression(field, field.expression.resolve_expression(field._query, allow_joins=False))
+    sql = _literal_sql(editor.connection, field._query, expression)
+    return f"GENERATED ALWAYS AS ({sql}) {'STORED' if field.db_persist else 'VIRTUAL'}"
 
-    def _effective_default(self, field):
-        return as_written(field, super()._effective_default(field))  # type: ignore[misc]
 
-    def effective_default(self, field):
-        return assigned(field, super().effective_default(field), self.connection)
+class Conversions:
+    """Converts the values of an editor's altered fields. ``_pending`` has the old and new fields that await it."""
 
-    def db_default_sql(self, field):
-        default, field = field._db_default_expression, copy.copy(field)
-        if not isinstance(default, models.Value):
-            field._db_default_expression = assigned_expression(field, default)
-        elif type_of_field(field).kind in {*NUMBERS, "text"}:
-            value = field.get_db_prep_save(as_written(field, default.value), self.connection)
-            field._db_default_expression = models.Value(assigned(field, value, self.connection))
-        elif default.value is not None:
-            # The result stays a constant, which ADD COLUMN needs and plain SQLite understands.
-            sql = _literal_sql(self.connection, Query(None), assigned(field, default, self.connection))
-            field._db_default_expression = models.Value(self.look_up(f"SELECT {sql}")[0][0])
-        return super().db_default_sql(field)
+    def __init__(self, editor: Any) -> None:
+        self._editor = editor
+        self._pending: list[tuple[Any, Any]] = []
 
-    def _column_generated_sql(self, field):
-        expression = assigned_expression(field, field.expression.resolve_expression(field._query, allow_joins=False))
-        sql = _literal_sql(self.connection, field._query, expression)
-        return f"GENERATED ALWAYS AS ({sql}) {'STORED' if field.db_persist else 'VIRTUAL'}", ()
-
-    def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+    @contextmanager
+    def altering(self, old_field: Any, new_field: Any) -> Iterator[None]:
+        """Convert the field that the block alters, and the keys that refer to it."""
         if not _changes_values(old_field, new_field):
-            return super()._alter_field(model, old_field, new_field, *args, **kwargs)
+            yield
+            return
         related = _related_non_m2m_objects(old_field, new_field) if new_field.unique else ()
-        self._conversions = pairs = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
+        self._pending = pairs = [(old_field, new_field), *((old.field, new.field) for old, new in related)]
         try:
-            with self.one_transaction():
+            with self._editor.one_transaction():
                 self._refuse_to_cut_elements(old_field, new_field)
-                super()._alter_field(model, old_field, new_field, *args, **kwargs)
-                while self._conversions:
-                    self._convert_remaining(*self._conversions[0])
+                yield
+                while self._pending:
+                    self._convert_remaining(*self._pending[0])
                 for _, new in pairs if type_of_field(new_field).kind == "inet" else ():
                     self._shorten_addresses(new)
         finally:
-            self._conversions = []
-        return None
+            self._pending = []
 
-    def _convert_remaining(self, old, new):
+    def take(self, table: str) -> dict[str, str]:
+        """Return the SQL of a table's converted columns, which the caller must store."""
+        table = self._editor.quote_name(table)
+        own = [(old, new) for old, new in self._pending if self._table(old) == table]
+        self._pending = [(old, new) for old, new in self._pending if self._table(old) != table]
+        return {old.column: self._converted(old, old, new) for old, new in own}
+
+    def _convert_remaining(self, old: Any, new: Any) -> None:
         """Convert a column whose table Django has not rebuilt."""
         same_table = self._table(old) == self._table(new)
         if old.is_relation and same_table and type_of_field(old).kind != type_of_field(new).kind:
-            self._remake_table(new.model)  # Django 5.2 overlooks hidden relations, and keys that refer to keys
+            self._editor._remake_table(
+                new.model
+            )  # Django 5.2 overlooks hidden relations, and keys that refer to keys
             return
-        self._conversions = self._conversions[1:]
-        column, value = self.quote_name(new.column), self._converted(new, old, new)
-        self.execute(f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None)
+        self._pending = self._pending[1:]
+        column, value = self._editor.quote_name(new.column), self._converted(new, old, new)
+        self._editor.execute(f"UPDATE {self._table(new)} SET {column} = {value} WHERE {column} IS NOT {value}", None)
 
-    def _shorten_addresses(self, field):
+    def _shorten_addresses(self, field: Any) -> None:
         """Spell IPv6 addresses as lookups do. The cast in SQL only checks them."""
-        table, column = self._table(field), self.quote_name(field.column)
+        table, column = self._table(field), self._editor.quote_name(field.column)
         query = f"SELECT rowid, {column} FROM {table} WHERE instr({column}, ':')"
-        for rowid, text in () if self.collect_sql else self.look_up(query):
+        for rowid, text in () if self._editor.collect_sql else self._editor.look_up(query):
             if (short := clean_ipv6_address(text, max_length=len(text))) != text:
-                self.execute(f"UPDATE {table} SET {column} = %s WHERE rowid = %s", [short, rowid])
+                self._editor.execute(f"UPDATE {table} SET {column} = %s WHERE rowid = %s", [short, rowid])
 
-    def _remake_table(self, model, *args, **kwargs):
-        super()._remake_table(model, *args, **kwargs)
-        if any(self._table(old) == self.quote_name(model._meta.db_table) for old, _ in self._conversions):
-            raise unknown_sql(f"the statement that copies {model._meta.db_table}")
-
-    def _refuse_to_cut_elements(self, old, new):
+    def _refuse_to_cut_elements(self, old: Any, new: Any) -> None:
         """Raise DataError if an array has too long a text, which the conversion would cut."""
-        if is_array(new) and element_type(new).startswith("text(") and not self.collect_sql:
+        if is_array(new) and element_type(new).startswith("text(") and not self._editor.collect_sql:
             unlimited = copy.copy(new)
             unlimited.base_field = models.TextField()
             cut, whole = (self._converted(old, old, each) for each in (new, unlimited))
-            if self.look_up(f"SELECT 1 FROM {self._table(old)} WHERE {cut} IS NOT {whole} LIMIT 1"):
-                raise DataError(f"value too long for type {new.db_type(self.connection)} (in {new})")
+            if self._editor.look_up(f"SELECT 1 FROM {self._table(old)} WHERE {cut} IS NOT {whole} LIMIT 1"):
+                raise DataError(f"value too long for type {new.db_type(self._editor.connection)} (in {new})")
 
-    def execute(self, sql, params=()):
-        """Run a statement. A rebuild's copy converts the values, before the new column's affinity can change them."""
-        if self._conversions and str(sql).startswith('INSERT INTO "new__'):
-            insert, _, table = sql.rpartition(" FROM ")
-            if mine := [(old, new) for old, new in self._conversions if self._table(old) == table]:
-                self._conversions = [pair for pair in self._conversions if self._table(pair[0]) != table]
-                # Of two columns with one name, the outer query reads the first.
-                values = (f"{self._converted(old, old, new)} AS {self.quote_name(old.column)}" for old, new in mine)
-                sql = f"{insert} FROM (SELECT {', '.join(values)}, * FROM {table})"
-        return super().execute(sql, params)
+    def _table(self, field: Any) -> str:
+        return str(self._editor.quote_name(field.model._meta.db_table))
 
-    def _table(self, field):
-        return self.quote_name(field.model._meta.db_table)
-
-    def _converted(self, stored, old, new):
+    def _converted(self, stored: Any, old: Any, new: Any) -> str:
         """Return the SQL of a converted column. A column without values needs no cast, so none has to exist."""
         try:
-            return converted_sql(self.connection, stored, old, new)
+            return converted_sql(self._editor.connection, stored, old, new)
         except NotSupportedError as error:
-            column = self.quote_name(stored.column)
-            if not self.collect_sql and self.look_up(
+            column: str = self._editor.quote_name(stored.column)
+            if not self._editor.collect_sql and self._editor.look_up(
                 f"SELECT 1 FROM {self._table(stored)} WHERE {column} NOT NULL LIMIT 1"
             ):
                 raise NotSupportedError(f"{new} cannot change its type. {error}") from None
             return column
+
+
+class Converting(Participant):
+    """Converts values while a rebuild copies them, before the new column's affinity can change them."""
+
+    def values(self) -> dict[str, str]:
+        conversions: Conversions = self.editor.conversions
+        return conversions.take(self.rebuild.table)

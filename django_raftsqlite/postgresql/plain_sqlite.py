@@ -19,8 +19,8 @@ from django.db.backends.sqlite3._functions import register  # type: ignore[impor
 
 from ..sqlite.errors import POSTGRESQL_PREFIXES
 from ..sqlite.service_tables import COMPANION
+from ..sqlite.sql.create_table import clauses_of, columns_of
 from ..sqlite.text import folded, quoted, tokens
-from .marker import definitions
 
 SCHEMA = """
 SELECT type, name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB 'sqlite_*'
@@ -148,14 +148,12 @@ def _parts(kind: str, name: str, sql: str) -> Iterator[tuple[str, str]]:
     if not sql.startswith("CREATE TABLE"):
         yield _COMPANIONS if name.startswith(COMPANION) else f"the {kind} {name}", sql
         return
-    for part in definitions(sql):
-        first, *rest = tokens(part)
-        if first.text.upper() == "CONSTRAINT":
-            yield f"the constraint {rest[0].name} of {name}", part
-        elif first.text.upper() in {"CHECK", "UNIQUE", "PRIMARY"}:
-            yield f"a constraint of {name}", part
-        else:
-            yield f"the column {name}.{first.name}", part
+    clauses = clauses_of(sql)
+    for column in columns_of(clauses).values():
+        yield f"the column {name}.{column.name}", " ".join(each.sql for each in column.clauses)
+    for each in clauses:
+        if each.column is None:
+            yield f"the constraint {each.name} of {name}" if each.name else f"a constraint of {name}", each.sql
 
 
 def _names(sql: str) -> Iterator[tuple[str, str]]:

@@ -2,30 +2,100 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+from typing import Any
+
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from .clock_uses import ClockRefusal
-from .columns import ColumnEditor
+from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
+from .assignment import assigned
+from .clock_uses import refuse_clock
+from .collation.names import meaning_of
+from .columns import Conversions, Converting, generated_sql, with_assigned_default
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
+from .container_schema import LeavingEmpty, index_options, leaving_empty
+from .containers import is_array
+from .expressions.wide_decimals import as_written
 from .marker import MARK, stored_compatibility
 
 
-class DatabaseSchemaEditor(ClockRefusal, ColumnEditor):
-    """The schema editor that creates every constraint which a model declares."""
+class DatabaseSchemaEditor(PlainSchemaEditor):
+    """The schema editor that creates every constraint of a model, and converts values as PostgreSQL does."""
 
     keeps_undeclared = True
     skips_foreign_sql = True
+    _participants = (LeavingEmpty, *PlainSchemaEditor._participants, Converting)
+    fills_empty_indexes = False
+    """Whether a rebuild or a renaming fills an index that an earlier release has left empty."""
+    left_empty: frozenset[str] = frozenset()
+    """The indexes that the running rebuild or renaming must not fill."""
+
+    # Without the place for `WITH (...)`, in which the index classes put their options.
+    sql_create_index = "CREATE INDEX %(name)s ON %(table)s (%(columns)s)%(include)s%(condition)s"
     sql_delete_index = "DROP INDEX IF EXISTS %(name)s"  # it may have gone with its column
 
     def create_model(self, model):
         _refuse_deferrable(model, model._meta.constraints)
         if not self.collect_sql and stored_compatibility(self.connection) is None:
             self.execute(MARK, None)  # a new database needs no switch
+        refuse_clock(model)
         super().create_model(model)
+
+    # ---- columns
+
+    @cached_property
+    def conversions(self) -> Conversions:
+        """The conversions of the running ``alter_field()``."""
+        return Conversions(self)
+
+    def add_field(self, model, field):
+        refuse_clock(model, field)
+        super().add_field(model, field)
+
+    def _alter_field(self, model, old_field, new_field, *args, **kwargs):
+        with self.conversions.altering(old_field, new_field):
+            super()._alter_field(model, old_field, new_field, *args, **kwargs)
+
+    def column_type(self, field: Any) -> Any:
+        return "text" if is_array(field) else super().column_type(field)
+
+    def _iter_column_sql(self, declared: str, params: Any, model: Any, field: Any, *others: Any) -> Any:
+        declared = "text" if is_array(field) else declared
+        return super()._iter_column_sql(declared, params, model, field, *others)  # type: ignore[misc]
+
+    def _collate_sql(self, collation: str, *others: Any) -> Any:
+        name = meaning_of(collation, self.connection) or collation
+        return super()._collate_sql(name if name.isidentifier() else self.quote_name(name), *others)  # type: ignore[misc]
+
+    def _effective_default(self, field):
+        return as_written(field, super()._effective_default(field))  # type: ignore[misc]
+
+    def effective_default(self, field):
+        return assigned(field, super().effective_default(field), self.connection)
+
+    def db_default_sql(self, field):
+        return super().db_default_sql(with_assigned_default(self, field))
+
+    def _column_generated_sql(self, field):
+        return generated_sql(self, field), ()
+
+    # ---- indexes and constraints
+
+    def add_index(self, model: Any, index: Any, concurrently: bool = False) -> None:  # noqa: ARG002 - PostgreSQL's
+        refuse_clock(model, index)
+        super().add_index(model, index)
+
+    def remove_index(self, model: Any, index: Any, concurrently: bool = False) -> None:  # noqa: ARG002 - the same
+        super().remove_index(model, index)
+
+    def rename_index(self, model: Any, old_index: Any, new_index: Any) -> None:
+        with leaving_empty(self, [(old_index, new_index)]):
+            super().rename_index(model, old_index, new_index)
 
     def add_constraint(self, model, constraint):
         _refuse_deferrable(model, [constraint])
+        refuse_clock(model, constraint)
         if getattr(constraint, "nulls_distinct", None) is None:
             super().add_constraint(model, constraint)
         else:  # an index, which needs no rebuild of the table
@@ -46,11 +116,12 @@ class DatabaseSchemaEditor(ClockRefusal, ColumnEditor):
                 statement.parts["columns"].expressions = with_equal_nulls(statement.parts["columns"].expressions)
         return statement
 
-    def _create_index_sql(self, model, *, fields=None, include=None, **kwargs):
+    def _create_index_sql(self, model, *, fields=None, include=None, using="", **kwargs):
         if fields and include:  # SQLite covers a query by the last columns of the key
             by_column = {field.column: field for field in model._meta.local_concrete_fields}
             fields = [*fields, *(by_column[column] for column in include)]
-        return super()._create_index_sql(model, fields=fields, **kwargs)
+        options = index_options(self, model, using.removeprefix(" USING "), {**kwargs, "fields": fields})
+        return super()._create_index_sql(model, **options)
 
     def _index_include_sql(self, model, columns):  # noqa: ARG002 - Django's signature
         return ""

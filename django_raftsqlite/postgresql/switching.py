@@ -15,6 +15,7 @@ from django.db import DataError, IntegrityError, models, router
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 
+from ..sqlite.sql.create_table import definitions
 from ..sqlite.sql.table_keys import index_terms
 from ..sqlite.text import quoted, tokens
 from .clock_uses import clock_faults
@@ -22,7 +23,7 @@ from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, deferrable_faults
 from .containers import is_array
 from .inverted.catalog import is_stub
-from .marker import MARK, UNMARK, definitions, look_up, stored_compatibility
+from .marker import MARK, UNMARK, look_up, stored_compatibility
 from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
 

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.archives import unpacked
+from tests.support.deadlines import scaled
+from tests.support.setups import POSTGRESQL
 
 from .cluster import ClusterNode, RemoteError, check_files, wait_until
 from .conftest import NewCluster
@@ -83,6 +85,52 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
     (project.folder / "go").touch()
     finish(command)
     assert rows(cluster[0], "SELECT amount FROM store_price") == [[500]]
+
+
+BEFORE_RENAMING = """
+import os, pathlib, time
+def pause(execute, sql, *others):
+    if "RENAME TO" in sql:
+        pathlib.Path(f"paused-{os.getpid()}").touch()
+        while not pathlib.Path("go").exists():
+            time.sleep(0.02)
+    return execute(sql, *others)
+migrations.Migration.atomic = False  # so that only the rebuild's own transaction protects the rows
+"""
+
+
+def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_cluster: NewCluster, project) -> None:
+    cluster = new_cluster(election_timeout=1, timeout=30)
+    cluster.start(migrate=False)
+    with (project.folder / "store_settings.py").open("a") as settings:
+        settings.write(f'DATABASES["default"]["OPTIONS"] = {POSTGRESQL}')
+    own = ["ALTER TABLE store_price ADD kept int", "UPDATE store_price SET kept = id"]
+    own += ["CREATE UNIQUE INDEX own ON store_price (kept)", "DELETE FROM store_price WHERE id > 900"]
+    project.add(f"migrations.RunSQL({[prices(1000), *own]})")
+    project.add(
+        "migrations.RunPython(lambda _, editor: editor.connection.execute_wrappers.append(pause)), "
+        'migrations.AlterField("price", "amount", models.TextField(db_index=True))',
+        BEFORE_RENAMING,
+    )
+    leader = cluster.wait_leader()
+    follower = cluster.followers()[0]
+    command = project.start(follower, "migrate")
+    wait_until("the old table is dropped", lambda: paused(project))
+    leader.kill()
+    wait_until("another node leads", lambda: cluster.another_leads(leader))
+    content = "SELECT typeof(amount), count(*), sum(kept = id) FROM store_price GROUP BY 1"
+    assert rows(follower, content) == [["integer", 900, 900]]
+    (project.folder / "go").touch()
+    command.communicate(timeout=scaled(60))
+    if command.returncode:  # it may have lost its lock
+        finish(project.start(follower, "migrate"))
+    leader.start()
+    cluster.converge()
+    for node in cluster:
+        assert rows(node, content) == [["text", 900, 900]]
+        assert rows(node, "SELECT name FROM sqlite_schema WHERE name = 'own' OR name GLOB 'new_*'") == [["own"]]
+        assert rows(node, "SELECT seq FROM sqlite_sequence WHERE name = 'store_price'") == [[1000]]
+    check_files(cluster.nodes)
 
 
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:

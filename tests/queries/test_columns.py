@@ -16,6 +16,7 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F
 from django.db.models.functions import Cast, Concat, Now, Upper
 
+from django_raftsqlite.migrating.rebuild import Rebuild
 from django_raftsqlite.postgresql.constraints import with_conflict_target
 
 from .databases import Databases, answer_of, as_default
@@ -158,9 +159,8 @@ def test_a_key_that_refers_to_a_foreign_key_gets_the_new_type_too(databases: Dat
 
 
 def test_a_rebuild_whose_copy_is_not_recognized_fails(databases: Databases, monkeypatch: pytest.MonkeyPatch) -> None:
-    editor = databases.here.SchemaEditorClass
-    execute = editor.execute
-    monkeypatch.setattr(editor, "execute", lambda self, sql, params=(): execute(self, f" {sql}", params))
+    execute = Rebuild.execute
+    monkeypatch.setattr(Rebuild, "execute", lambda self, sql: execute(self, f" {sql}"))
     with as_default(databases.here):
         outcome = after_migration(text(9), ["007"], migrations.AlterField("Row", "v", models.IntegerField()))
     assert outcome[:2] == ["raises NotSupportedError", [{"id": 1, "v": "007"}]]

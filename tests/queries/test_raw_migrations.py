@@ -7,8 +7,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from django.db import IntegrityError, OperationalError, connection, models
+from django.db import DatabaseError, IntegrityError, NotSupportedError, OperationalError, connection, models
 from django.db import migrations as ops
+from django.db.backends.sqlite3.schema import DatabaseSchemaEditor as DjangoEditor
 from django.db.migrations.state import ProjectState
 from django.db.models import F
 from django.test.utils import CaptureQueriesContext
@@ -222,3 +223,23 @@ def test_any_other_statement_on_a_sequence_fails_with_advice(state: ProjectState
 def test_no_statement_is_translated_outside_of_a_migration(state: ProjectState) -> None:
     with pytest.raises(OperationalError, match="no such table"):
         sql("SELECT last_value FROM queries_log_id_seq")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        lambda editor, model: editor.delete_model(model, handle_autom2m=False),
+        lambda editor, _: editor.execute("DROP TABLE queries_row"),
+        lambda editor, _: editor.connection.cursor().execute("DELETE FROM queries_row"),
+    ],
+)
+def test_a_rebuild_by_unknown_steps_fails_and_changes_nothing(state: ProjectState, monkeypatch, steps: Any) -> None:
+    monkeypatch.setattr(DjangoEditor, "_remake_table", lambda editor, model, *_: steps(editor, model))
+    with pytest.raises(NotSupportedError, match="unknown steps"), connection.schema_editor(atomic=False) as editor:
+        editor._remake_table(state.apps.get_model("queries", "Row"))
+    assert_both_work()
+
+
+def test_an_unknown_collation_is_named_whatever_its_name(state: ProjectState) -> None:
+    with pytest.raises(DatabaseError, match=r"collation.*sv_SE\.utf8"):
+        applied(state, ops.AlterField("Row", "code", text(9, db_collation="sv_SE.utf8")))

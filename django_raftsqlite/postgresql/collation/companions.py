@@ -10,6 +10,7 @@ from contextlib import closing
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from ...common.interruptions import raise_if_interruption
 from ...common.unhooked import UnhookedConnection
 from ...sqlite.determinism.functions import register
 from ...sqlite.service_tables import COMPANION, PREFIX
@@ -141,5 +142,6 @@ def _gives_text(expression: str, row: str) -> bool:
             connection.create_scalar_function(name, lambda *_: "text", count)
         try:
             return bool(connection.execute(f"SELECT typeof({expression}) FROM (SELECT {row})").get == "text")
-        except Exception:  # such as a cast to a number, or a function of the project's
+        except Exception as error:  # such as a cast to a number, or a function of the project's
+            raise_if_interruption(error)
             return False

@@ -11,44 +11,32 @@ from ...common.protocols import COLLATIONS_SINCE
 from ...sqlite.service_tables import COMPANION
 from ...sqlite.text import quoted
 from ..inverted.catalog import LookUp
-from ..inverted.editor import InvertedIndexEditor, is_supported
+from ..inverted.editor import is_supported
 from .companions import Companion, differences
 
 FEW_ROWS: Final = 1000
 """The most rows of a table whose missing companions any migration builds."""
 
-_BY_OPERATION: Final = re.compile(r'DROP COLLATION "[^"]+"|CREATE COLLATION "[^"]+" \(locale="[^()]+\)')
+COLLATION_OPERATION: Final = re.compile(r'DROP COLLATION "[^"]+"|CREATE COLLATION "[^"]+" \(locale="[^()]+\)')
 """What ``CreateCollation`` and ``RemoveCollation`` execute backwards. Forwards, they execute nothing here."""
 
 
-class CompanionEditor(InvertedIndexEditor):
-    """A schema editor whose companions follow its changes.
+def missing_companions(editor: Any) -> list[Companion]:
+    """Return the companions that the option asks for, and the database lacks."""
+    return differences(editor.look_up, wanted=True)[0] if getattr(editor.connection, "collation", None) else []
 
-    ``_missing`` holds what was missing before the first change. For a large table, that is left to the switch.
-    """
 
-    _missing: list[Companion] = []
-
-    def execute(self, sql: Any, params: Any = ()) -> None:
-        if isinstance(sql, str) and _BY_OPERATION.fullmatch(sql):
-            return
-        if not (self.collect_sql or self._has_executed) and getattr(self.connection, "collation", None):
-            self._missing, _ = differences(self.look_up, wanted=True)
-        super().execute(sql, params)
-
-    def update_derived_indexes(self) -> None:
-        super().update_derived_indexes()
-        creates, look_up = bool(getattr(self.connection, "collation", None)), self.look_up
-        if not self._has_executed or not (creates or _names(look_up)):
-            return
-        missing, surplus = differences(look_up, wanted=True)
-        for name in surplus:
-            look_up(f"DROP INDEX IF EXISTS {quoted(name)}")
-        for each in missing if creates and missing and is_supported(self.connection, COLLATIONS_SINCE) else ():
-            if each not in self._missing or not look_up(
-                f"SELECT 1 FROM {quoted(each.table)} LIMIT 1 OFFSET {FEW_ROWS}"
-            ):
-                _create(look_up, each)
+def update_companions(editor: Any, missing_before: list[Companion]) -> None:
+    """Follow an editor's changes. What a large table lacked before them is left to the switch."""
+    creates, look_up = bool(getattr(editor.connection, "collation", None)), editor.look_up
+    if not (creates or _names(look_up)):
+        return
+    missing, surplus = differences(look_up, wanted=True)
+    for name in surplus:
+        look_up(f"DROP INDEX IF EXISTS {quoted(name)}")
+    for each in missing if creates and missing and is_supported(editor.connection, COLLATIONS_SINCE) else ():
+        if each not in missing_before or not look_up(f"SELECT 1 FROM {quoted(each.table)} LIMIT 1 OFFSET {FEW_ROWS}"):
+            _create(look_up, each)
 
 
 def _names(look_up: LookUp) -> set[str]:

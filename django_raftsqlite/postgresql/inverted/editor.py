@@ -1,14 +1,14 @@
-"""The part of both schema editors that keeps the triggers and tables in line with the stubs."""
+"""Keeps the triggers and tables in line with the stubs, for both schema editors."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
-
-from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
-from django.db.backends.utils import strip_quotes
 
 from ...common.protocols import INVERTED_INDEXES_SINCE
 from ...gateway import Gateway
+from ...migrating.rebuild import COPY_PREFIX, Participant
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.tables import read_protocol
 from ...sqlite.text import quoted
@@ -16,41 +16,28 @@ from . import catalog
 from .catalog import INDEXES, PENDING, Build, Index, LookUp
 
 
-class InvertedIndexEditor(DatabaseSchemaEditor):
-    """A schema editor whose subclass calls :meth:`update_derived_indexes` before it exits."""
+class KeepingEntries(Participant):
+    """Lets an index keep its entries through a rebuild that changes none of its values."""
 
-    look_up: LookUp
-    _has_executed = False
-    _unchanged: list[catalog.Definition]
+    _unchanged: Sequence[catalog.Definition] = ()
 
-    def execute(self, sql: Any, params: Any = ()) -> None:
-        self._has_executed = not self.collect_sql
-        super().execute(sql, params)
-
-    def _remake_table(self, model: Any, *args: Any, **kwargs: Any) -> None:
-        """Rebuild a table, in the subclass's transaction. An index whose values stay the same keeps its entries."""
-        self._unchanged = []
-        super()._remake_table(model, *args, **kwargs)  # type: ignore[misc]
+    @contextmanager
+    def around(self) -> Iterator[None]:
+        yield
         for definition in self._unchanged:
             for statement in definition.triggers.values():
-                self.look_up(statement)
+                self.editor.look_up(statement)
 
-    def delete_model(self, model: Any, handle_autom2m: bool = True) -> None:
-        if not handle_autom2m and not self.collect_sql:  # a rebuild has just filled its copy
-            indexes = catalog.stored(self.look_up, strip_quotes(model._meta.db_table))
-            intact = [index.definition for index in indexes if index.is_intact(self.look_up)]
-            self._unchanged = [definition for definition in intact if _is_copied(self.look_up, definition)]
-        super().delete_model(model, handle_autom2m)
-
-    def update_derived_indexes(self) -> None:
-        """Follow the changes that this editor has made."""
-        if self._has_executed:
-            reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
+    def before_drop(self) -> None:
+        look_up = self.editor.look_up
+        indexes = () if self.editor.collect_sql else catalog.stored(look_up, self.rebuild.table)
+        intact = [index.definition for index in indexes if index.is_intact(look_up)]
+        self._unchanged = [definition for definition in intact if _is_copied(look_up, definition)]
 
 
 def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
     """Return whether the copy that a rebuild has filled holds exactly the primary keys and values of an index."""
-    columns, copy = (definition.pk, *definition.term.columns), f"new__{definition.table}"
+    columns, copy = (definition.pk, *definition.term.columns), COPY_PREFIX + definition.table
     described = dict(look_up("SELECT name, pk FROM pragma_table_xinfo(?)", copy))
     if not described.get(definition.pk) or not described.keys() >= set(columns):
         return False

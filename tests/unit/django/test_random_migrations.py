@@ -13,6 +13,8 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
 from django.db.models.functions import Coalesce, Now
 
+from django_raftsqlite.migrating.comparing.history import History
+from django_raftsqlite.migrating.comparing.tables import Comparison
 from tests.django_suite.schema_picture import Rebuilds, picture
 from tests.support.seeds import SOAK, choose_seed
 
@@ -234,6 +236,8 @@ def compare_a_history(make: Generator, both) -> None:
         probes = make.rows(after if ours != backwards else before, range(100, 112))
         expected, found = (observed(on, probes) for on in both)
         assert found == expected, (backwards, operations, first, applied)
+        model = (after if ours != backwards else before).apps.get_model("random", "Row")
+        assert Comparison(connection, model, lambda: History([])).differences == [], (operations, first, applied)
         return ours
 
     for _ in range(STEPS):
