@@ -119,7 +119,7 @@ def test_a_transaction_may_be_as_large_as_the_limit(big: Cluster, number: int) -
         seconds = author.call(
             "insert_blobs", session="blob", tag="blob", size=size // number, number=number, wait=LONG
         )
-    # One such value stops the interpreter for longer than an election timeout (docs/limitations.md).
+    # One such value stops the interpreter for longer than an election timeout (docs/settings.md).
     others.check(f"{size // MB} MB in {number} statements", seconds, stable=number > 1)
     for node in big:
         assert rows(node, "SELECT sum(length(data)) FROM big") == [[size]]

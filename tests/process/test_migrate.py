@@ -135,7 +135,7 @@ def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_
 
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
-    (wheel,) = FIXTURES.glob("format8/*.whl")
+    (wheel,) = FIXTURES.glob("format9/*.whl")
     older = [project.start(node, "raft", "node", release=unpacked(wheel)) for node in cluster.nodes[1:]]
     cluster[0].start()
     project.add(f'migrations.RunSQL("{prices(2000)}")')  # so many that a default is not written into them

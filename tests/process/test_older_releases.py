@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import subprocess
@@ -32,7 +33,8 @@ FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
-(PREVIOUS,) = FIXTURES.glob("format8/*.whl")
+(EIGHTH,) = FIXTURES.glob("format8/*.whl")
+(PREVIOUS,) = FIXTURES.glob("format9/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 
@@ -303,7 +305,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, PREVIOUS) for number in range(3)]
+    nodes = [node(number, EIGHTH) for number in range(3)]  # the last release with an older protocol
     for each in nodes:
         each.ready()
     expected = EXPECTED["format4"]["three"]
@@ -337,8 +339,7 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
     for each in nodes:
         each.ready().run("CREATE TABLE IF NOT EXISTS t (n)")
     written: list[list[int]] = []
-    there_and_back = [(0, PRESENT), (1, PRESENT), (0, PREVIOUS), (1, PREVIOUS)]
-    for number, release in [*there_and_back, *((n, PRESENT) for n in range(3))]:
+    for release, number in [*itertools.product((PRESENT, PREVIOUS), range(3)), (PRESENT, 0)]:
         writer = nodes[number - 1]
         for _ in range(100):
             written.append([len(written)])
@@ -357,6 +358,20 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
     for each in nodes:
         each.run("DELETE FROM t WHERE false")
         assert each.run("SELECT n FROM t ORDER BY n") == written
+
+
+def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: Path) -> None:
+    """As docs/upgrading.md says: empty directories, the old release, and a restore."""
+    site, backup = tmp_path / "site", str(tmp_path / "back.sqlite3")
+    site.mkdir()
+    run_site(EIGHTH, site, [], ["CREATE TABLE t (n)", "INSERT INTO t VALUES (1)"])
+    run_site(PRESENT, site, [], ["INSERT INTO t VALUES (2)"])
+    run_site(PRESENT, site, [["raft", "backup", backup]], [])
+    (site / "aside").mkdir()
+    for path in site.glob("db.sqlite3*"):
+        path.rename(site / "aside" / path.name)
+    commands = [["raft", "restore", backup, "--yes"], ["raft", "backup"], ["raft", "drill"]]
+    assert "[[1], [2]]" in run_site(EIGHTH, site, commands, ["SELECT n FROM t"])[-1]
 
 
 def status_of(release: Path, folder: Path) -> str:

@@ -1,4 +1,4 @@
-"""A Django project is upgraded from the previous release as docs/upgrading.md says: node by node, under writes."""
+"""A Django project leaves the previous release and goes back, as docs/upgrading.md says: node by node, under load."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 
 from django_raftsqlite import __version__
 from django_raftsqlite.common.protocols import NEWEST
+from tests.support import setups
 from tests.support.deadlines import scaled
 from tests.support.marks import soak
 from tests.support.nodes import eventually
@@ -22,11 +23,10 @@ from .upgraded_site import DEADLINE, Machine, pip
 
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
-THIRD = ROOT / "tests/fixtures/format5/django_raftsqlite-0.3.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format8/django_raftsqlite-0.6.0-py3-none-any.whl"
-NEW_SETTINGS = {"reads": "current", "compatibility": "postgresql"}
-"""The options that a site from PostgreSQL has from the start. The other site gets them with each upgrade."""
+FIFTH = ROOT / "tests/fixtures/format7/django_raftsqlite-0.5.0-py3-none-any.whl"
+PREVIOUS = ROOT / "tests/fixtures/format9/django_raftsqlite-0.7.0-py3-none-any.whl"
 REGISTRAR = "shop.sql.register"
+UNFINISHED = "an upgrade is unfinished"
 
 NewMachines = Callable[[Path, list[str | None]], list[Machine]]
 
@@ -100,49 +100,63 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-@pytest.mark.parametrize(("registrar", "from_postgresql"), [(None, True), soak(REGISTRAR, False)])
-def test_a_project_is_upgraded_node_by_node_and_keeps_every_acknowledged_write_once(
-    registrar: str | None, from_postgresql: bool, new_machines: NewMachines, upgrade: list[str | Path]
+def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], version: str) -> int:
+    """Install a version on one machine after the other. Return the orders of a job that ran across the change."""
+    machines = low, middle, high = list(acknowledged)
+    # In this order a changed node dials an unchanged one, and is dialled by one, whichever node leads.
+    waiting, worker = [middle, low, high], None
+    while waiting:
+        leader = waiting[0].status()["leader"]
+        machine = min(waiting, key=lambda each: each.address == leader)
+        waiting.remove(machine)
+        machine.stop()
+        machine.install(*install)
+        see_writes(acknowledged, [other for other in machines if other is not machine])
+        machine.start()
+        machine.run("raft", "status", "--wait", str(scaled(60)))
+        assert machine.status()["package"] == version
+        eventually(
+            lambda machine=machine: all(member["reachable"] for member in machine.status()["members"]),
+            "the changed node has a session with both others",
+            DEADLINE,
+        )
+        if worker is None:
+            (worker := machine).start_job()
+            newer = machine if version == __version__ else waiting[0]
+            eventually(lambda newer=newer: UNFINISHED in newer.run("raft", "status"), "the status says so", DEADLINE)
+        see_writes(acknowledged, machines)
+    eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
+    return worker.finish_job()
+
+
+@pytest.mark.parametrize(("setup", "registrar"), [("postgresql", None), soak("sqlite", REGISTRAR)])
+def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_acknowledged_write_once(
+    setup: str, registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
     machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
-        if from_postgresql:
-            machine.configure({**NEW_SETTINGS, "catalog": True})
+        machine.configure({**setups.RECOMMENDED[setup], "catalog": setup == "postgresql"})
         machine.start()
     low.run("migrate", "--run-syncdb")
-    with customers(machines) as acknowledged:
-        see_writes(acknowledged, machines)
-        # In this order an upgraded node dials an old one, and is dialled by one, whichever node leads.
-        old, worker = [middle, low, high], None
-        while old:
-            leader = old[0].status()["leader"]
-            machine = min(old, key=lambda each: each.address == leader)
-            old.remove(machine)
-            machine.stop()
-            machine.install(*upgrade)
-            machine.configure(NEW_SETTINGS)
-            assert code_in(machine.packages) == code_in(ROOT)
-            see_writes(acknowledged, [other for other in machines if other is not machine])
-            machine.start()
-            machine.run("raft", "status", "--wait", str(scaled(60)))
-            assert machine.status()["package"] == __version__
-            eventually(
-                lambda machine=machine: all(member["reachable"] for member in machine.status()["members"]),
-                "the upgraded node has a session with both others",
-                DEADLINE,
-            )
-            if worker is None:
-                (worker := machine).start_job()  # it runs across the other upgrades, and the change of protocol
-            see_writes(acknowledged, machines)
-        eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
-        see_writes(acknowledged, machines)
-        saved = worker.finish_job()
-        if from_postgresql:
+
+    def check_indexes() -> None:
+        if setup == "postgresql":
             plans = low.ask("GET", "/plans")
             assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
-            low.run("raft", "compatibility")
-            assert "by_tag" not in low.run("raft", "status")
-            see_writes(acknowledged, machines)
+            assert "the index" not in low.run("raft", "compatibility")
+
+    with customers(machines) as acknowledged:
+        see_writes(acknowledged, machines)
+        saved = roll(acknowledged, upgrade, __version__)
+        assert all(code_in(machine.packages) == code_in(ROOT) for machine in machines)
+        low.run("migrate")
+        check_indexes()
+        status = low.run("raft", "status")
+        assert "by_tag" not in status and UNFINISHED not in status
+        low.run("raft", "backup", "newer.sqlite3")
+        saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1])
+        check_indexes()
+        low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
 
     assert not any("a wrong answer" in machine.log() for machine in machines)
     low.run("raft", "verify")
@@ -176,7 +190,7 @@ def test_an_upgraded_node_with_another_registrar_is_refused_whichever_side_dials
     assert [member["address"] for member in members if member["reachable"]] == [middle.address]
 
 
-@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["0.1.0", "0.3.0"])
+@pytest.mark.parametrize("release", [FIRST, FIFTH], ids=["0.1.0", "0.5.0"])
 @pytest.mark.soak
 def test_an_earlier_release_reads_that_it_is_too_old_whichever_side_dials(
     release: Path, new_machines: NewMachines, upgrade: list[str | Path]

@@ -107,7 +107,7 @@ def status(request):
 urlpatterns = [path("order/<int:machine>/<int:number>", order), path("orders", orders), path("status", status)]
 """,
     "shop/job.py": """
-import itertools, time
+import itertools, os, time
 from pathlib import Path
 from django.db import transaction
 from .models import Order
@@ -115,7 +115,7 @@ from .models import Order
 numbers = itertools.count()
 
 def save():
-    name = f"job {next(numbers)}"
+    name = f"job {os.getpid()} {next(numbers)}"
     Order.objects.create(name=name, label=name[::-1].upper())
 
 with transaction.atomic():
@@ -246,14 +246,16 @@ class Machine:
 
     def start_job(self) -> None:
         """Begin a transaction that saves orders slowly, until :meth:`finish_job`."""
+        (self._folder / "hurry").unlink(missing_ok=True)
+        before = self.log().count("the job has begun")
         self._start("shell", "--command", "import shop.job")
-        eventually(lambda: "the job has begun" in self.log(), "the job begins", DEADLINE)
+        eventually(lambda: self.log().count("the job has begun") > before, "the job begins", DEADLINE)
 
     def finish_job(self) -> int:
         """Let the job save many more orders as fast as it can. Return the number that it has committed."""
         (self._folder / "hurry").touch()
         assert self._processes.pop().wait(scaled(DEADLINE)) == 0
-        return int(re.findall(r"the job has committed (\d+) orders", self.log())[0])
+        return int(re.findall(r"the job has committed (\d+) orders", self.log())[-1])
 
     def stop(self) -> None:
         while self._processes:
