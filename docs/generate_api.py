@@ -29,7 +29,8 @@ SECTIONS = [
     (
         "Transactions and reads",
         "See [transactions](transactions.md) and [reads](reads.md).",
-        "concurrent retry reads session_token middleware.SessionConsistencyMiddleware:unavailable",
+        "concurrent retry dbapi.Connection.keep_turn reads session_token "
+        "middleware.SessionConsistencyMiddleware:unavailable",
     ),
     (
         "Exceptions",
@@ -138,6 +139,10 @@ def _find(dotted: str) -> tuple[ast.AST, str | None]:
                     if (alias.asname or alias.name) == name:
                         source = resolve_name("." * each.level + (each.module or ""), package)
                         return _find(f"{source}.{alias.name}")
+    elif isinstance(owner := _find(module)[0], ast.ClassDef):
+        for node in owner.body:
+            if isinstance(node, Function) and node.name == name:
+                return node, ast.get_docstring(node)
     if found := _module(dotted):
         return found[0], ast.get_docstring(found[0])
     raise LookupError(f"{dotted} is not defined")

@@ -42,7 +42,7 @@ print(Event.objects.db, Event.objects.count(), Order.objects.db, Order.objects.c
 
 def test_an_app_in_a_group_of_its_own_by_the_router_of_the_page(tmp_path: Path) -> None:
     """Its tables are there and nowhere else, and its transactions wait for nobody of the other group."""
-    settings, router = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    *_, settings, router = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert router.count('app_label == "events"') == 4
     (tmp_path / "site1").mkdir()
     (tmp_path / "site1" / "routers.py").write_text(router.replace('label == "events"', 'label == "ledger"'))
