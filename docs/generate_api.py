@@ -140,9 +140,8 @@ def _find(dotted: str) -> tuple[ast.AST, str | None]:
                         source = resolve_name("." * each.level + (each.module or ""), package)
                         return _find(f"{source}.{alias.name}")
     elif isinstance(owner := _find(module)[0], ast.ClassDef):
-        for node in owner.body:
-            if isinstance(node, Function) and node.name == name:
-                return node, ast.get_docstring(node)
+        method = {each.name: each for each in owner.body if isinstance(each, Function)}[name]
+        return method, ast.get_docstring(method)
     if found := _module(dotted):
         return found[0], ast.get_docstring(found[0])
     raise LookupError(f"{dotted} is not defined")

@@ -225,7 +225,11 @@ class Connection:
         return None if session is None else session.claim
 
     def keep_turn(self) -> None:
-        """Make the open transaction, if any, take the write lease at the next statement and keep it to the end."""
+        """Make the open transaction, if any, take the write lease at the next statement and keep it to the end.
+
+        Call ``connection.connection.keep_turn()`` inside ``atomic()``, before the first query. Nobody can then change
+        what the transaction reads. All other writers of the cluster wait until it ends, or until they time out.
+        """
         if self._executor.transaction is not None:
             self._executor.transaction.keep_turn()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import random
+import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -24,6 +25,7 @@ from django.test.utils import override_settings
 
 from django_raftsqlite.node.registry import close_nodes
 from django_raftsqlite.postgresql import stored_values
+from django_raftsqlite.sqlite.service_tables import COMPANION
 from django_raftsqlite.validation import check_settings
 from tests.support.projects import block, command
 from tests.support.seeds import SOAK, choose_seed
@@ -195,6 +197,20 @@ def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(si
     for words in ["compatibility"], ["backup", file], ["restore", file, "--into", site.folder / "past"]:
         said = site.manage("raft", *words)
         assert "cannot write to: club_member\n  It lacks the function split_part, for the index by_domain" in said
+
+
+@once
+def test_other_tools_read_a_backup_and_fully_use_its_restored_file(site: Site) -> None:
+    """As the table in docs/backup.md says, for an index of the option "collation"."""
+    site.execute("CREATE TABLE t (a)", f"CREATE INDEX {COMPANION}_a ON t (pg2_en_us(a))", "INSERT INTO t SELECT 'x'")
+    assert "cannot write to: t" in site.manage("raft", "backup", site.folder / "a")
+    assert "Plain SQLite" not in site.manage("raft", "restore", site.folder / "a", "--into", site.folder / "b")
+    with closing(sqlite3.connect(site.folder / "a")) as backup, closing(sqlite3.connect(site.folder / "b")) as plain:
+        assert backup.execute("SELECT * FROM t, pragma_quick_check").fetchall() == [("x", "ok")]
+        for sql in ("PRAGMA integrity_check", "VACUUM", "UPDATE t SET a = 'y'"):
+            plain.execute(sql).fetchall()
+            with pytest.raises(sqlite3.OperationalError, match="pg2_en_us"):
+                backup.execute(sql)
 
 
 @once

@@ -49,7 +49,7 @@ def test_only_the_time_from_first_write_to_commit_counts(capsys: pytest.CaptureF
         execute("INSERT INTO t VALUES (1)")
         with transaction.atomic():
             page(request)
-            execute("SELECT * FROM t FOR UPDATE" if locks else "DELETE FROM t")
+            execute(f"SELECT * FROM t {connection.ops.for_update_sql()}" if locks else "DELETE FROM t")
             compute(100)
             execute("INSERT INTO t VALUES (2)")
             compute(20)

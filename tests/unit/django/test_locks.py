@@ -239,7 +239,7 @@ def test_a_transaction_that_has_written_takes_no_lock() -> None:
             lock("a").__enter__()
 
 
-@pytest.mark.setups("sqlite")
+@pytest.mark.setups("postgresql", "sqlite")
 def test_who_has_read_before_he_took_the_lock_is_warned() -> None:
     with transaction.atomic():
         assert texts() == []
