@@ -18,7 +18,7 @@ from tests.support import clocks, deadlines, fork_server, seeds, setups, skips
 
 QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
 """Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
-LONGEST = {"test_pairs", "test_rolling_upgrade", "test_slice", "test_whole_stack"}
+LONGEST = {"test_kill", "test_pairs", "test_rolling_upgrade", "test_slice", "test_whole_stack"}
 """These files start first, so that none of them runs alone at the end."""
 NEW_INTERPRETERS = {"test_first_steps", "test_fork", "test_other_systems", "test_start_up"}
 """The slow tests of how a process starts, which must not use the fork server."""

@@ -28,7 +28,7 @@ TIMEOUT_SECONDS = 30.0
 def texts() -> list[str]:
     from ledger.models import Event
 
-    return list(Event.objects.order_by("text").values_list("text", flat=True))
+    return sorted(Event.objects.values_list("text", flat=True))
 
 
 def create(text: str) -> None:

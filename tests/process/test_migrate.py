@@ -76,7 +76,7 @@ def test_a_migration_keeps_its_place_however_long_its_python_pauses(new_cluster:
     cluster.start(migrate=False)
     project.add(f'migrations.RunSQL("{prices(1)}")')
     project.add("migrations.RunPython(cents)", PAUSE)
-    writer = cluster[1].attach(timeout=2)
+    writer = cluster[1].attach(timeout=2, apply_timeout=1)
     writer.call("sql", query="CREATE TABLE other (a)")
     command = project.start(cluster[0], "migrate")
     wait_until("the migration has read", lambda: paused(project))

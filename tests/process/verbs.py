@@ -12,7 +12,6 @@ from typing import Any
 
 from django.core.management import call_command
 from django.db import connection, transaction
-from django.test import Client
 from ledger.models import Account, Event, Series
 
 from django_raftsqlite import reads, session_token
@@ -121,6 +120,8 @@ def token(version: int | None = None) -> str:
 
 def visit(path: str, data: dict[str, Any] | None = None, cookies: dict[str, str] | None = None) -> dict[str, Any]:
     """Send a GET, or a POST of ``data``, as a browser would. Return the status, the body and all cookies."""
+    from django.test import Client  # slow to import, and few processes need it
+
     client = Client()
     client.cookies.load(cookies or {})
     response = client.get(path) if data is None else client.post(path, data, content_type="application/json")

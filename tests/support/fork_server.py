@@ -29,6 +29,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 IMPORTED = [
+    "apsw.shell",
     "django.contrib.admin",
     "django.core.management.commands.migrate",
     "django_raftsqlite.base",
@@ -37,7 +38,7 @@ IMPORTED = [
 ]
 _COMMAND = re.compile(
     r"(?P<flags>(?:-u |-W error |-X faulthandler )*)"
-    r"(?:-m django |-m tests\.process\.|\S*(?:manage|release)\.py |-c .*django\.setup\(\))",
+    r"(?:-m django |-m tests\.process\.|\S*(?:manage|release)\.py |-c .*(?:django\.setup\(\)|apsw\.shell))",
     re.DOTALL,
 )
 _READ_AT_START = re.compile("PYTHON(?!PATH|UNBUFFERED|DONTWRITEBYTECODE)|LD_|LC_|LANG|TMPDIR|SQLITE_")

@@ -310,7 +310,9 @@ def test_the_keys_of_options_that_have_keys_are_in_the_reference(keys: tuple[str
 def test_every_setting_of_the_project_that_is_read_is_in_the_reference_and_no_other() -> None:
     read: set[str] = set()
     for path in (ROOT / "django_raftsqlite").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        if "RAFTSQLITE" not in (source := path.read_text()):
+            continue
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name) and node.value.id == "settings":
                 read.add(node.attr)
             elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "getattr":

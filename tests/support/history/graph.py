@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Collection, Iterator
-
-import networkx as nx
+from typing import TYPE_CHECKING
 
 from .record import Anomaly, Operation
+
+if TYPE_CHECKING:
+    from networkx import DiGraph
 
 Kind = str
 """The kind of an edge: ``ww``, ``wr`` or ``rw`` as in Adya's thesis, or ``rt`` for order in real time.
@@ -49,6 +51,8 @@ class Dependencies:
 
     def anomalies(self) -> list[Anomaly]:
         """Return one cycle, as an anomaly, for each strongly connected component of several operations."""
+        import networkx as nx  # not above: every node process imports this module, and would take a second longer
+
         found: list[Anomaly] = []
         told: set[str] = set()
         for kinds in SEARCHES:
@@ -80,7 +84,9 @@ def _name(kinds: list[Kind]) -> str:
     return "G1c (circular information flow)" if "wr" in kinds else "G0 (write cycle)"
 
 
-def _shortest_cycle(graph: nx.DiGraph) -> list[str]:
+def _shortest_cycle(graph: DiGraph) -> list[str]:
+    import networkx as nx
+
     best: list[str] | None = None
     for start in itertools.islice(graph, MAX_STARTS):
         # The graph is strongly connected, so a path leads from each successor back to the start.
