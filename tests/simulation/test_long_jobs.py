@@ -5,8 +5,11 @@ from __future__ import annotations
 from contextlib import contextmanager
 from unittest import mock
 
+import pytest
+
 from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.settling import parts
+from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
 
 from .scripted import scripted
 from .test_longest_waits import keep_the_turn
@@ -54,6 +57,18 @@ def test_a_request_with_several_writes_waits_for_a_job_only_once():
             assert cluster.do(machine, log_in).seconds < CYCLE_SECONDS + RETURN_SECONDS
             cluster.let_pass(0.1)
         assert not saving.over and len(cluster.end(saving).result) == 606
+
+
+@pytest.mark.parametrize(("away", "survives"), [(1.0, True), (4.5, False), (8.0, False)])
+def test_a_job_survives_only_a_quick_restart_of_its_node(away, survives):
+    with with_slow_returns() as cluster:
+        saving = job(cluster, 100, FIRST)
+        cluster.second.kill()
+        cluster.let_pass(away)
+        cluster.second.boot()
+        result = cluster.end(saving).result
+        assert isinstance(result, list if survives else (TransactionConflict, HostLost, Unavailable)), result
+        assert cluster.do(cluster.third, atomic(cluster, FIRST)).result == [101 + survives]
 
 
 def test_a_job_keeps_about_half_of_its_time_however_many_writers_wait():
