@@ -9,6 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
+from ..common.clock import monotonic
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
@@ -117,6 +118,7 @@ class Connection:
     def commit(self) -> None:
         """Commit the open transaction, if there is one."""
         self.check()
+        self._readers.called = monotonic()
         with self.lock:
             self._executor.commit()
 

@@ -21,7 +21,6 @@ from ..sqlite.entry import Parameters, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.replay.row_locks import (
     COUNT_PUBLISHED,
-    WHOLE,
     Held,
     Holder,
     Segments,
@@ -39,15 +38,14 @@ from .reading import Readers
 from .script import Step
 from .transaction import State, Transaction
 from .waiting.deadline import RETRY_SECONDS, Deadline
+from .waiting.gaps import Gaps
+from .waiting.local_reads import LocalReads
 from .waiting.rows import WAITS_WITHOUT_PARENTS, WORK_UNIT, RowWait, still_locked
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
-BRIEF_SECONDS = 0.025
-"""The same for code whose transactions got from their turn to COMMIT within this time, until one steps aside.
-
-Such code pauses only when the processors are busy, and stepping aside would then add to their work.
-"""
+UNSEEN_SECONDS = 0.1
+"""The longest time for which a transaction reads locally, and so does not learn whether it still has the turn."""
 TOO_LARGE = "its statements or rows exceed 64 MiB"
 PRIORITY_RETURNS = 10
 """How often a transaction with row locks gets the turn before newcomers. Without a limit, jobs would starve those."""
@@ -113,7 +111,11 @@ class CooperativeTransaction(Transaction):
         self._patient = patient
         self._must_stay = must_stay
         self._thread = "", ""
-        self._first_turn = -inf
+        self._gaps = Gaps({}, "", "")
+        self._local_reads = LocalReads(node.readers)
+        self._reads_locally_until = -inf
+        self._has_read_locally = False  # since the last call to the host
+        self._first_turn = -inf  # on the clock of _own_seconds
         self._locks = PublishedLocks(node, self._id)
         self._work = 0
         self._row_wait = RowWait(node, self._id)  # of the current statement
@@ -131,21 +133,27 @@ class CooperativeTransaction(Transaction):
                 super().write(pragmas, **options)
             finally:
                 self._waited += monotonic() - began
-            self._first_turn = monotonic()
+            self._first_turn = self._own_seconds
+
+    @property
+    def _own_seconds(self) -> float:
+        """The time since BEGIN, without the waits for other writers."""
+        return monotonic() - self._began - self._waited
 
     def commit(self) -> None:
-        if monotonic() - self._first_turn < BRIEF_SECONDS:
-            self._node.watcher.brief.add(self._caller)
         self._begin_statement()
+        self._gaps.conclude(self._own_seconds - self._first_turn)
         super().commit()
 
     def _begin_statement(self) -> None:
+        self._gaps.end(self._readers.called)
         if self._row_wait.count:
             self._row_wait = RowWait(self._node, self._id)
 
     def _author(self) -> Author:
         watcher = self._node.watcher
         watcher.watch(self._id, self._step_aside_if_idle, at_once=self._steps_aside_soon)
+        is_patient_newcomer = self.seen is None and self._queued is not None and self._allowance.patience > 0
         author = super()._author()
         author = author._replace(
             watcher=watcher.id,
@@ -153,13 +161,16 @@ class CooperativeTransaction(Transaction):
             exclusive=self.policy.exclusive and self._patient,
             locks_parents=self._latest == "COMMIT" and self._row_wait.count >= WAITS_WITHOUT_PARENTS,
             has_priority=self._locks.is_claimed and self._priority_returns > 0,
+            has_waited_for_row=self._row_wait.count > 0,
+            is_brief=is_patient_newcomer and (self._gaps.is_brief or self._allowance.autocommit),
         )
         self._thread = author.thread, f"{threading.get_ident():016x}"
         return author
 
     def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
-        if self._steps_aside_soon and self._ended_session is None and self._caller in self._node.watcher.brief:
-            self._allowance = self._allowance._replace(pause=BRIEF_SECONDS)
+        if self._steps_aside_soon and self.seen is None:
+            self._gaps = Gaps(self._node.watcher.brief, self._caller, self._reason)
+            self._allowance = self._allowance._replace(pause=max(FIRST_PAUSE_SECONDS, self._gaps.tolerated))
         return super()._request_turn(timeout, nowait=nowait)
 
     def _saw_the_newest(self) -> bool:
@@ -180,15 +191,34 @@ class CooperativeTransaction(Transaction):
         finally:
             self._locks.close(released=False)
 
-    # ---- the locks of the statements
+    # ---- statements and their locks
 
     def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
         self._begin_statement()
+        if options["writes"]:
+            self._local_reads.note_write(sql)
+        self._reads_locally_until, self._has_read_locally = -inf, False
         try:
-            return super().execute(sql, parameters, **options)
+            result = super().execute(sql, parameters, **options)
+            # The host takes local reads for idleness, so they end before it would ask the transaction to step aside.
+            unseen = min(self._allowance_for_host().pause / 2 if result.awaited else inf, UNSEEN_SECONDS)
+            self._reads_locally_until = monotonic() + unseen
+            return result
         finally:
             if self._row_wait.count:
                 self._release_unneeded()
+            self._gaps.begin()
+
+    def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
+        if self.session is None or self.state is not State.HAS_TURN or monotonic() >= self._reads_locally_until:
+            return None
+        self._gaps.end(self._readers.called)
+        statement = Statement(sql, parameters, *self._moment())
+        if (result := self._local_reads.read(statement, self.session.base)) is not None:
+            self._latest, self._has_read_locally = sql, True
+            self._record_read(statement, result)
+            self._gaps.begin()
+        return result
 
     def rollback_to(self, name: str) -> None:
         super().rollback_to(name)
@@ -243,9 +273,11 @@ class CooperativeTransaction(Transaction):
     # ---- a pause
 
     def _step_aside_if_idle(self) -> None:
+        self._reads_locally_until = -inf  # the next statement shows the host that the transaction is busy
         if self._readers.lock.acquire(blocking=False):
             try:
-                self.step_aside()
+                if not self._has_read_locally or self._gaps.present >= min(self._allowance.pause, UNSEEN_SECONDS):
+                    self.step_aside()
             finally:
                 self._readers.lock.release()
 
@@ -264,7 +296,6 @@ class CooperativeTransaction(Transaction):
         if urgency is Urgency.NONE:
             session.allow(self._allowance_for_host())
             return
-        self._node.watcher.brief.discard(self._caller)
         why = "" if urgency is Urgency.NOW else self._why_not_repeatable()
         if not why:
             pause = self._plan_pause(session, ())
@@ -321,8 +352,6 @@ class CooperativeTransaction(Transaction):
                 session.rollback()
             elif self._end_turn(session, pause, self._row_wait.request(blocked)):
                 self._row_wait.wait(blocked, deadline, drains=self.policy.exclusive or not self.policy.locks_rows)
-                if self._steps_aside_soon and blocked.wanted.key != WHOLE:  # others probably want the same row
-                    self._allowance = self._allowance._replace(pause=MAX_PAUSE_SECONDS)
                 expire_barriers()
                 return
         time.sleep(RETRY_SECONDS)
@@ -332,7 +361,8 @@ class CooperativeTransaction(Transaction):
         self._ended_session = session
         self._priority_returns -= 1
         if self._steps_aside_soon:
-            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
+            longest = max(MAX_PAUSE_SECONDS, self._gaps.tolerated)
+            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, longest))
         try:
             writes = [each for table, highest in pause.pins.highest().items() for each in reservation(table, highest)]
             holder = self._holder(session, pause, wanted) if self._locks.is_claimed else None

@@ -243,20 +243,32 @@ class Executor:
         elif needs_turn:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
-            plain = classified.keyword == "SELECT" and not (needs_turn or self._readers.current().private)
-            if self._reads is not None:
-                self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
-            if plain and isinstance(transaction, ReadCommittedTransaction) and transaction.may_move(sql):
-                return self._read_movable(transaction, sql, parameters, classified)
-            if self._is_long_read(transaction) and (
-                answer := self._read_long(transaction, sql, parameters, classified)
-            ):
-                return answer
-            return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
+            return self._read_in_session(transaction, sql, parameters, classified)
         if transaction.policy.locks_rows and transaction.reader is None:
             transaction.has_read = True
             return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
+
+    def _read_in_session(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
+        needs_turn = classified.for_update or transaction.policy.reads_take_turn
+        plain = classified.keyword == "SELECT" and not (needs_turn or self._readers.current().private)
+        if self._reads is not None:
+            self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
+        if answer := self._read_locally(transaction, sql, parameters, classified):
+            return answer
+        if plain and isinstance(transaction, ReadCommittedTransaction) and transaction.may_move(sql):
+            return self._read_movable(transaction, sql, parameters, classified)
+        if self._is_long_read(transaction) and (answer := self._read_long(transaction, sql, parameters, classified)):
+            return answer
+        return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
+
+    def _read_locally(
+        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+    ) -> Answer | None:
+        if classified.keyword != "SELECT" or classified.for_update or classified.counting or self._readers.chunked:
+            return None
+        result = transaction.read_locally(sql, self._adapted(sql, parameters))
+        return None if result is None else _answer(result)
 
     def _is_long_read(self, transaction: Transaction) -> bool:
         """Return whether the statement belongs to an ``iterator()`` that precedes the transaction's first write."""

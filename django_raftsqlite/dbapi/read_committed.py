@@ -107,7 +107,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         super().commit()
 
     def _is_due(self) -> bool:
-        if self._pace.is_due:
+        if self._pace.is_due and self._own_seconds - self._first_turn >= self._gaps.expected_seconds:
             return True
         # A script that outgrew its limit could never be settled.
         must_settle = self._owes_release or self._script.size > (script.LIMIT + self._settled_size) // 2
@@ -158,7 +158,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         super()._begin_statement()
         limits = self.deadline.limits
         may_be_job = not limits.outwaits and limits.patience and (self._work >= JOB_WORK or self._has_paused_busy)
-        if may_be_job and monotonic() - self._began - self._waited > self._timeout:
+        if may_be_job and self._own_seconds > self._timeout:
             self.deadline.limits = limits._replace(outwaits=True)
 
     def _author(self) -> Author:

@@ -527,6 +527,10 @@ class Transaction(ABC):
             self._record_read(statement, result)
         return result
 
+    @abstractmethod
+    def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
+        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if it needs scratch."""
+
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         self._script.add(step)
         if isinstance(outcome, Result):

@@ -60,6 +60,7 @@ The parts follow in import order: a part may import only from its own list item 
   ``threads``: helpers for waiting across threads, and for background work.
 - ``telemetry/``: a node's counters, measurements and clocks.
 - ``integrity/``: checks that the database file holds the content that the cluster committed.
+- ``rows/``: the upkeep of published row locks, and the waits for them.
 - ``cluster/``: the members' exchange about requests, the write lease and membership, without disk or sockets.
 - ``apply/``: everything that uses SQLite's only writer.
 - ``log/``: truncation of the Raft log, snapshots, and the archive.

@@ -267,7 +267,8 @@ class Author(NamedTuple):
 
     A transaction that ``has_priority`` gets the turn before newcomers. One that has already ``waited`` for some
     seconds gets its place in the queue back. One whose script is long ``needs_committed``: it does not run on top of
-    COMMITs that are under way and would interrupt it.
+    COMMITs that are under way and would interrupt it. One that ``has_waited_for_row`` is returning from that wait.
+    ``is_brief`` marks a patient newcomer that will probably not step aside.
     """
 
     transaction: str = ""
@@ -281,6 +282,8 @@ class Author(NamedTuple):
     locks_parents: bool = False
     has_priority: bool = False
     waited: float = 0.0
+    has_waited_for_row: bool = False
+    is_brief: bool = False
 
     @property
     def locker(self) -> Locker:
@@ -422,12 +425,20 @@ class WriteSession(_Session, Protocol):
         """
 
 
+class BriefCode(NamedTuple):
+    """What is known of some code's transactions: a ``score`` of how sure that is, and the times of the last one."""
+
+    score: int
+    seconds: float
+    processor_seconds: float
+
+
 class Watcher(Protocol):
     """An object that notifies this process's idle transactions when they should give up their turn."""
 
     id: str
-    brief: set[str]
-    """The places in the application's code whose latest transaction needed its turn only briefly."""
+    brief: dict[tuple[str, str], BriefCode]
+    """The application's code whose transactions have hardly idled lately, by its place and first statement."""
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
         """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting.

@@ -35,7 +35,6 @@ from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
 from .cluster.receipts import Receipts
-from .cluster.row_waits import RowWaits
 from .cluster.staleness import REFRESH_SHARE
 from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transactions
 from .errors import locked, of_refusal, stuck, unavailable, unknown
@@ -48,6 +47,7 @@ from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
 from .reads.visibility import Visibility
 from .requests import OriginClosed, PendingRequest, Request, Requests
+from .rows.row_waits import RowWaits
 from .serving import Serving
 from .status.busy import Busy
 from .status.delays import Delays
@@ -628,6 +628,7 @@ class Calls:
         """
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
+        self._lease_queue.follow_convoys()
         if self._receipts.owed:
             self._driver.call(self._receipts.on_applied)
         if self._opening:

@@ -48,7 +48,6 @@ from .cluster.preference import Preference, promotable
 from .cluster.read_lease import ReadLeaseClient
 from .cluster.receipts import PREFIX as RECEIPTS
 from .cluster.receipts import Receipts
-from .cluster.row_waits import RowWaits
 from .cluster.transactions import PREFIX as TRANSACTIONS
 from .cluster.transactions import EndRequests, Transactions
 from .disk_space import DiskSpace
@@ -70,6 +69,7 @@ from .protocol import Protocol
 from .reads.pacing import CommitPacing
 from .reads.visibility import PREFIX as VISIBLE
 from .reads.visibility import Visibility
+from .rows.row_waits import RowWaits
 from .serving import Serving
 from .start import members_file
 from .start.adoption import ADOPTED, how_to_load
@@ -177,7 +177,9 @@ class HostedNode(Calls):
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
-        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
+        self._lease_queue = LeaseQueue(
+            self, self._measures.figures.lease_held.observe, config.lease_timeout, lambda: machine.holders
+        )
         self._transactions = Transactions(self._lease_queue, address, lambda: machine.holders)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
@@ -556,7 +558,8 @@ class HostedNode(Calls):
         """Return whether a request, abort, snapshot or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
-        return waits or self._upkeep.waits or lease_queue.holder is not None or lease_queue.wanted
+        has_turns = lease_queue.holder is not None or lease_queue.wanted or lease_queue.held_back > 0
+        return waits or self._upkeep.waits or has_turns
 
     def _tick(self) -> None:
         tick = _Tick(self._driver.view, self._member_reports.recent())
@@ -581,6 +584,7 @@ class HostedNode(Calls):
     def _tick_lease(self, tick: _Tick) -> None:
         """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
+        self._lease_queue.follow_convoys()
         overtime = self._lane.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
         if overtime is not None and holder is not None:

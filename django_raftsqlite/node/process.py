@@ -31,9 +31,9 @@ from .api import (
 )
 from .attach.lease_page import PageReader
 from .backends import Backends, left
-from .cluster.row_claims import RowClaims
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
+from .rows.row_claims import RowClaims
 from .start.clock_file import host_time
 from .status_types import NodeStatus
 from .telemetry import tracing

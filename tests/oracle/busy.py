@@ -17,7 +17,7 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.dbapi import cooperative, read_committed
 from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.dbapi.settling import merging, parts
-from django_raftsqlite.node.cluster import row_waits
+from django_raftsqlite.node.rows import row_waits
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 

@@ -27,7 +27,7 @@ from django_raftsqlite.node.api import (
     StepsAside,
     Urgency,
 )
-from django_raftsqlite.node.cluster.row_claims import RowClaims
+from django_raftsqlite.node.rows.row_claims import RowClaims
 from django_raftsqlite.sqlite.entry import (
     Answer,
     Base,
@@ -63,7 +63,7 @@ class DirectWatcher:
     for_long = False
 
     def __init__(self) -> None:
-        self.brief: set[str] = set()
+        self.brief = {}
         self.watched: dict[str, Callable[[], object]] = {}
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:

@@ -204,8 +204,8 @@ ORDER = {
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
         "api events messages protocol requests status_types threads",
-        *("telemetry", "integrity", "cluster", "apply", "log", "disk_space serving", "attach", "start", "status"),
-        "reads",
+        *("telemetry", "integrity", "rows", "cluster", "apply", "log", "disk_space serving", "attach", "start"),
+        *("status", "reads"),
     ],
     "management": [
         "processes",

@@ -10,7 +10,7 @@ from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
-from ..api import Allowance, LeaseLost, Urgency
+from ..api import Allowance, LeaseLost, RowLocked, Urgency
 from ..cluster.lease import LeaseQueue, Turn
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
@@ -69,7 +69,11 @@ class LocalSession:
             raise LeaseLost("the transaction is over")
         if statements:
             self._turn.last = statements[-1].sql
-        results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
+        try:
+            results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
+        except RowLocked as blocked:
+            self._lease_queue.blocked(self._turn, blocked.wanted)
+            raise
         if results and self._lease_queue.awaited and isinstance(results[-1], Result):
             results[-1].awaited = True
         return results

@@ -392,7 +392,7 @@ class ScratchLane:
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
         holders = scratch.record(turn.author.locker)
         if holders.has_segments:
-            turn.timer.see_job()
+            turn.timer.idle_longer()
         return base
 
     def _again(self, committing: Committing) -> bool:

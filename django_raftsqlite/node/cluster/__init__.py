@@ -17,7 +17,6 @@ Reads, locks and transactions:
 
 - ``staleness`` computes an upper bound on the age of this node's state.
 - ``read_lease`` asks for this node's read lease, and renews it.
-- ``row_claims`` renews a process's row locks. ``row_waits`` wakes their waiters, and ``deadlocks`` finds circles.
 - ``overdue_locks`` decides when the leader writes an entry only so that locks can expire.
 - ``transactions`` lists the open transactions, and ends one on any member at an operator's request.
 

@@ -8,14 +8,18 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import filterfalse
 from math import inf
 from operator import attrgetter
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
+from ...sqlite.entry import RowLock
+from ...sqlite.replay.row_locks import Holders
 from ...sqlite.text import shortened
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
 from ..messages import Host
+from ..rows.convoys import Convoys
 from ..threads import Applied, Latch
 from .turn_timer import TurnTimer
 from .utilization import Utilization
@@ -25,6 +29,8 @@ UNUSABLE_LEASE_SECONDS = 0.1
 
 The limit applies only while other nodes wait for the lease.
 """
+FEW_WAITERS = 4
+"""The most waiters for the turn beside which a transaction idles longer because it has just waited for a row."""
 
 
 class TurnDenied(Exception):
@@ -149,7 +155,11 @@ class LeaseQueue:
     """
 
     def __init__(
-        self, host: Host, held: Callable[[float], object] = lambda _seconds: None, lease_timeout: float | None = None
+        self,
+        host: Host,
+        held: Callable[[float], object] = lambda _seconds: None,
+        lease_timeout: float | None = None,
+        holders: Callable[[], Holders] = Holders,
     ) -> None:
         """Create the queue.
 
@@ -161,6 +171,8 @@ class LeaseQueue:
         self._closes = inf  # when the last turn must end, once the host is about to exit
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
+        self._convoys = Convoys(holders)
+        self._held_back: list[Turn] = []  # the turns that wait for the end of a convoy
         self._holder: Turn | None = None
         self._claim: bytes | None = None
         self._index: int | None = None  # set exactly while the lease is held
@@ -181,7 +193,7 @@ class LeaseQueue:
     def waiting(self) -> list[str]:
         """Describe the transactions that are currently waiting on this node, in order. Any thread."""
         with self._mutex:
-            return [str(turn) for turn in self._waiting]
+            return [str(turn) for turn in (*self._waiting, *self._held_back)]
 
     def utilization(self) -> float:
         """Return the share of the last minute for which a transaction of this node had the turn. Any thread."""
@@ -217,8 +229,42 @@ class LeaseQueue:
             if turn.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
                 raise LeaseTimeout(f"database is locked (NOWAIT): the write lease is held by {first}")
-            insort(self._waiting, turn, key=attrgetter("place"))
+            insort(self._held_back if self._would_join_convoy(turn) else self._waiting, turn, key=attrgetter("place"))
             self._next()
+
+    def blocked(self, turn: Turn, lock: RowLock) -> None:
+        """Note that the holder must wait for a row, so that its equals do not prolong a convoy."""
+        with self._mutex:
+            if turn.author.is_brief and self._convoys.note_blocked(turn.what, lock):
+                self._divide_waiters()
+
+    def follow_convoys(self) -> None:
+        """Let the turns go on whose convoys have ended. Any thread calls this after an entry, and at each tick."""
+        if self._convoys:
+            with self._mutex:
+                if self._convoys.drop_ended():
+                    self._divide_waiters()
+                    self._next()
+
+    @property
+    def held_back(self) -> int:
+        """The number of turns that wait for the end of a convoy."""
+        return len(self._held_back)
+
+    def _would_join_convoy(self, turn: Turn) -> bool:
+        return turn.author.is_brief and turn.what in self._convoys
+
+    def _divide_waiters(self) -> None:
+        turns = sorted([*self._waiting, *self._held_back], key=attrgetter("place"))
+        joins = self._would_join_convoy
+        self._waiting, self._held_back = deque(filterfalse(joins, turns)), list(filter(joins, turns))
+
+    def _remove(self, turn: Turn) -> bool:
+        for queue in (self._waiting, self._held_back):
+            if turn in queue:
+                queue.remove(turn)
+                return True
+        return False
 
     def begin(self, turn: Turn, index: int) -> bool:
         """Return whether a granted turn may begin, now that this node has applied the log up to ``index``.
@@ -276,8 +322,8 @@ class LeaseQueue:
         with self._mutex:
             if self._holder is turn:
                 self._holder = None
-            elif turn in self._waiting:
-                self._waiting.remove(turn)
+            else:
+                self._remove(turn)
             holder = self._holder
             self._next()
         return self._elsewhere if holder is None else str(holder)
@@ -295,8 +341,7 @@ class LeaseQueue:
             if turn.committing:
                 return False
             turn.ended = why
-            if turn in self._waiting:
-                self._waiting.remove(turn)
+            if self._remove(turn):
                 turn.set(TurnDenied("ended", why))
             else:
                 self._lose(turn, why)
@@ -385,6 +430,8 @@ class LeaseQueue:
             turn.claim = self._claim or b""
             turn.began = monotonic()
             turn.timer.start()
+            if turn.author.has_waited_for_row and len(self._waiting) - 1 <= FEW_WAITERS:
+                turn.timer.idle_longer()  # those few probably want the same row
             self._holder = turn
             del self._waiting[0]
             try:
@@ -446,9 +493,11 @@ class LeaseQueue:
             if holder is not None:
                 self._lose(holder, text)
             ended = reason in {"failed", "suspect", "stuck", "stopped"}
-            given_up = [turn for turn in self._waiting if ended or (reason == "locked" and turn.nowait)]
+            given_up = [
+                turn for turn in (*self._waiting, *self._held_back) if ended or (reason == "locked" and turn.nowait)
+            ]
             for turn in given_up:
-                self._waiting.remove(turn)
+                self._remove(turn)
                 turn.set(TurnDenied(reason, text))
             self._next()
 
@@ -522,7 +571,9 @@ def take_turn(
         if not isinstance(granted, int):
             return granted
         index = granted
-        while not applied.wait(index, _at_most(grace_seconds, left)):
+        # In a long queue, each turn comes at the last moment, and must still get to apply the latest entry.
+        at_least = monotonic() + UNUSABLE_LEASE_SECONDS
+        while not applied.wait(index, _at_most(grace_seconds, left, at_least)):
             if left() <= 0:
                 raise Behind
             if lease_queue.contested:
@@ -534,7 +585,7 @@ def take_turn(
                 return index
 
 
-def _at_most(seconds: float, left: Callable[[], float]) -> Callable[[], float]:
-    """Return a countdown function that reaches 0 after ``seconds``, or when the countdown ``left()`` does."""
+def _at_most(seconds: float, left: Callable[[], float], at_least: float) -> Callable[[], float]:
+    """Return a countdown that reaches 0 after ``seconds`` or with ``left()``, but not before ``at_least``."""
     end = monotonic() + seconds
-    return lambda: min(left(), end - monotonic())
+    return lambda: max(min(left(), end - monotonic()), at_least - monotonic())

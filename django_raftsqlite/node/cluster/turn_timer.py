@@ -42,8 +42,8 @@ class TurnTimer:
     __slots__ = (
         "_asked_at",
         "_began",
-        "_beside_job",
         "_idled",
+        "_idles_longer",
         "_takes_locks",
         "_wanted_since",
         "allowance",
@@ -61,7 +61,7 @@ class TurnTimer:
     def __init__(self, allowance: Allowance, *, takes_locks: bool) -> None:
         self.allowance = allowance
         self._takes_locks = takes_locks
-        self.ran = self.busy = self.steps_aside = self._beside_job = False
+        self.ran = self.busy = self.steps_aside = self._idles_longer = False
         self.worked = self.replay = self.reading = 0.0
         self.used = self._began = monotonic()
         self._wanted_since = self.oldest_waiter = inf
@@ -75,9 +75,9 @@ class TurnTimer:
         """Record that scratch holds none of the transaction's statements."""
         self.replay = self.reading = 0.0
 
-    def see_job(self) -> None:
-        """Record that a large transaction has stepped aside. If it passed, this one would wait for long."""
-        self._beside_job = True
+    def idle_longer(self) -> None:
+        """Record that a pause would cost much or gain little, as beside a large transaction that would pass."""
+        self._idles_longer = True
 
     def begin_work(self, *, statement: bool = False) -> None:
         """Record the end of a pause."""
@@ -158,7 +158,7 @@ class TurnTimer:
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
-        return max(self.allowance.pause, 2 * self.replay, MAX_PAUSE_SECONDS if self._beside_job else 0.0)
+        return max(self.allowance.pause, 2 * self.replay, MAX_PAUSE_SECONDS if self._idles_longer else 0.0)
 
     @property
     def _publishes_at(self) -> float:

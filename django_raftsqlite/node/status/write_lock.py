@@ -16,7 +16,7 @@ def turns_report(queue: LeaseQueue) -> TurnsReport:
     """Return what a node tells the others about its own turns."""
     turn = queue.holder
     holder = ("", "") if turn is None else (turn.author.transaction, target_table(turn.what))
-    return round(queue.utilization(), 3), len(queue), *holder
+    return round(queue.utilization(), 3), len(queue) + queue.held_back, *holder
 
 
 def write_lock_status(reports: Iterable[TurnsReport], holders: Holders) -> WriteLockStatus:

@@ -304,6 +304,10 @@ class Holders(Mapping[str, Holder]):
         """Yield the last transaction that wants each row or table, and how many want it."""
         return ((places[-1][1], len(places)) for places in self._queues.values())
 
+    def queue_length(self, lock: RowLock) -> int:
+        """Return how many transactions want a row."""
+        return len(self._queues.get(lock[:2], ()))
+
     def sharing_threads(self) -> list[list[str]]:
         """Return the transactions of each thread that has several."""
         threads = self._threads.values() if len(self._threads) < len(self) else ()

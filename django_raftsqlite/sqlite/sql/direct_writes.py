@@ -22,7 +22,7 @@ from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statemen
 from ..determinism.connections import Connection
 from ..service_tables import INVERTED
 from ..tables import load_definitions, read_protocol
-from ..text import DML, Token, masked, tokens
+from ..text import DML, Token, folded, masked, tokens
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
@@ -66,6 +66,8 @@ class Schema:
       ``keys`` holds their referenced (table, column) pairs, whose update causes the same scan.
     - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
+    - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
+    - ``spreading`` holds the tables and views whose writes may change other tables, apart from inverted indexes.
     """
 
     definitions: int | None
@@ -77,6 +79,8 @@ class Schema:
     keys: frozenset[tuple[str, str]]
     counting: bool
     borrowing: dict[str, frozenset[str]]
+    indirect: frozenset[str]
+    spreading: frozenset[str]
 
     def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
         """Return whether a write may enter the log without a trial."""
@@ -198,8 +202,23 @@ def _read(connection: Connection, known: _References) -> Schema:
     running |= {table for _, table, sql in rows if table in searched and _replaces(sql)}
     keys: Any = ((table, key) for table in searched for (key,) in connection.execute(_KEYS, (table,)))
     reacting = _with_parents(running | computing, acting)
+    views = {folded(table) for kind, table, sql in stored if kind == "view" or sql.startswith("CREATE VIRTUAL")}
+    modules: Any = connection.execute("SELECT lower(name) FROM pragma_module_list WHERE name NOT LIKE 'json%'")
+    indirect = connection.registry.foreign.union(views, *modules)
+    triggered = (folded(table) for kind, table, _ in stored if kind == "trigger")
+    spreading = frozenset([*views, *triggered, *(parent for parent, _ in acting)])
     return Schema(
-        definitions, cookie, direct, frozenset(computing), reacting, searched, frozenset(keys), counting, borrowing
+        definitions,
+        cookie,
+        direct,
+        frozenset(computing),
+        reacting,
+        searched,
+        frozenset(keys),
+        counting,
+        borrowing,
+        indirect,
+        spreading,
     )
 
 

@@ -14,7 +14,7 @@ import pytest
 from asgiref.sync import sync_to_async
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import cooperative, executor, transaction
+from django_raftsqlite.dbapi import executor, transaction
 from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
@@ -157,21 +157,6 @@ def test_a_transaction_that_has_stepped_aside_reads_without_a_turn_only_while_it
     site.node.request_lock(row_locks.claim_request(LockAction.RELEASE, name), timeout=scaled(5))
     with pytest.raises(TransactionConflict, match="row locks expired"):
         holder.execute("SELECT count(*) FROM unrelated")
-
-
-def test_code_whose_last_transaction_was_brief_may_pause_longer_until_it_steps_aside(site, monkeypatch):
-    connection, pauses, clock = site.worker(), [], [cooperative.monotonic()]
-    monkeypatch.setattr(cooperative, "monotonic", lambda: clock[0])
-    for idles in (False, True, False):
-        with connection.lock:
-            connection.execute("BEGIN")
-            connection.execute(FIRST)
-            pauses.append(site.node.backend()._lease_queue.holder.timer.allowance.pause)
-        if idles:
-            site.rows(VISIT)
-            clock[0] += 1
-        connection.commit()
-    assert pauses == [cooperative.FIRST_PAUSE_SECONDS, cooperative.BRIEF_SECONDS, cooperative.FIRST_PAUSE_SECONDS]
 
 
 def test_a_long_statement_and_all_kinds_of_writers_outlast_the_timeout_but_services_do_not(site):

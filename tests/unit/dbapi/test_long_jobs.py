@@ -14,8 +14,8 @@ from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
 from django_raftsqlite.node.apply.session import LocalSession
-from django_raftsqlite.node.cluster import row_claims, row_waits
 from django_raftsqlite.node.cluster.turn_timer import TurnTimer
+from django_raftsqlite.node.rows import row_claims, row_waits
 from django_raftsqlite.sqlite.entry import decode_transaction
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest

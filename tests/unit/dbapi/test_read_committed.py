@@ -24,8 +24,8 @@ from django_raftsqlite.exceptions import (
 from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.cluster import row_claims
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.node.rows import row_claims
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay import row_locks
 from django_raftsqlite.sqlite.replay.locks import LockAction
@@ -709,7 +709,7 @@ def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(
 def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_writer(site, monkeypatch):
     wakes = threading.Event()
     monkeypatch.setattr(
-        "django_raftsqlite.node.cluster.row_waits.RowWaits._await_entry", lambda *_: wakes.wait(scaled(5))
+        "django_raftsqlite.node.rows.row_waits.RowWaits._await_entry", lambda *_: wakes.wait(scaled(5))
     )
     renaming = site.begin("UPDATE item SET name = 'x' WHERE id = 1")
     waiter = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('a')")

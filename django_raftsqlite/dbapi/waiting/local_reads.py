@@ -1,0 +1,107 @@
+"""The SELECTs of unchanged tables, which a transaction runs on a reader while it has the turn.
+
+That spares a call to the host. The answer is scratch's if the file is at the session's base, and the SELECT names
+nothing that the transaction's writes can have reached. Whatever is in doubt runs on scratch.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+from math import inf
+
+from ...common.clock import monotonic
+from ...common.interruptions import raise_if_interruption
+from ...sqlite import service_tables
+from ...sqlite.determinism.connections import Connection, TimeLimit
+from ...sqlite.entry import Base, Result, Statement
+from ...sqlite.file.readers import ReaderPool
+from ...sqlite.replay.execution import run
+from ...sqlite.sql.direct_writes import Schema
+from ...sqlite.tables import read_base, read_place
+from ...sqlite.text import folded, target_table, traits
+
+LIMIT_SECONDS = 0.025
+"""The time after which a SELECT starts over on scratch, where the host sees it and can let writers pass."""
+SLOW_SECONDS = 10.0
+"""The time for which that SELECT then goes straight to scratch."""
+_LONGEST_SQL = 20_000
+_INTERNAL = ("sqlite_", "pragma_", "_raftsqlite_", service_tables.PREFIX)
+_WORD = re.compile(r"\w+")
+
+
+@dataclass(slots=True)
+class _Select:
+    words: frozenset[str]
+    on_scratch_until: float
+
+
+class LocalReads:
+    """The tables that one transaction has written. The thread that holds the Connection's lock owns the object."""
+
+    def __init__(self, pool: ReaderPool) -> None:
+        self._pool = pool
+        self._written: frozenset[str] | None = frozenset()  # None after a write that is no DML
+        self._reached: tuple[Base, Schema] | None = None  # a base that the file has had, and its schema
+
+    def note_write(self, sql: str) -> None:
+        """Record a write, even one that fails or is undone."""
+        if self._written is None or not traits(sql).dml:
+            self._written = None
+        elif (table := target_table(sql)) not in self._written:
+            self._written |= {table}
+
+    def read(self, statement: Statement, base: Base) -> Result | None:
+        """Return the result that a SELECT has in a session with this base, or None if scratch must give it."""
+        if self._written is None or len(statement.sql) > _LONGEST_SQL:
+            return None
+        select = _select(statement.sql)
+        if monotonic() < select.on_scratch_until or not select.words.isdisjoint(_words_of(self._written)):
+            return None
+        try:
+            reader, is_clean = self._pool.acquire(), False
+            try:
+                result = self._read_on(reader, statement, base) if self._suits(reader, select, base) else None
+                is_clean = True
+            finally:
+                self._pool.release(reader, reuse=is_clean)
+        except Exception as error:  # Scratch reports the statement's error, and the script records it.
+            raise_if_interruption(error)
+            select.on_scratch_until = monotonic() + SLOW_SECONDS
+            return None
+        return result
+
+    def _suits(self, reader: Connection, select: _Select, base: Base) -> bool:
+        if self._reached is None or self._reached[0] != base:
+            found, _, definitions = read_place(reader)
+            # The file lacks an earlier COMMIT that is pending, and an extension's function may write anywhere.
+            if found != base or reader.registry.extensions:
+                return False
+            schema = self._pool.schema.get(lambda: reader)
+            if schema.definitions != definitions:
+                self._pool.schema.forget()
+                return False
+            self._reached = base, schema
+        schema = self._reached[1]
+        return schema.spreading.isdisjoint(self._written or ()) and select.words.isdisjoint(
+            _words_of(schema.indirect)
+        )
+
+    def _read_on(self, reader: Connection, statement: Statement, base: Base) -> Result | None:
+        with TimeLimit(reader, LIMIT_SECONDS):
+            result = run(reader, statement)
+        # A base never recurs. The file had it before the SELECT, so if it still has, the SELECT's snapshot had it.
+        return result if read_base(reader) == base else None
+
+
+@lru_cache(maxsize=512)
+def _select(sql: str) -> _Select:
+    words = frozenset(["", *_WORD.findall(folded(sql))])
+    return _Select(words, inf if any(word.startswith(_INTERNAL) for word in words) else -inf)
+
+
+@lru_cache(maxsize=256)
+def _words_of(names: frozenset[str]) -> frozenset[str]:
+    """Return a word of each name, which any SQL contains that has the name, however that is quoted."""
+    return frozenset(max(_WORD.findall(name), key=len, default="") for name in names)
