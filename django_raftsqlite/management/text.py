@@ -142,7 +142,7 @@ def render(alias: str, status: NodeStatus) -> str:
 
 
 def _write_lock(status: NodeStatus) -> Iterable[tuple[str, str]]:
-    if (lock := status.get("write_lock")) is None:
+    if not (lock := status.get("write_lock")):
         return
     text = f"held for {100 * lock['held']:.0f} % of the last minute"
     if (most := lock["most_awaited"]) is not None:

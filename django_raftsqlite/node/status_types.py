@@ -322,7 +322,7 @@ class NodeStatus(NodeMeasures):
     problem: str | None
     host: HostStatus
     lease: str | None
-    write_lock: WriteLockStatus
+    write_lock: NotRequired[WriteLockStatus]
     waiting: int
     queue: list[str]
     transactions: list[TransactionStatus]

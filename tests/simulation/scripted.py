@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any
 
 from django_raftsqlite.dbapi.connection import Connection
@@ -33,13 +34,30 @@ class Scripted(Simulation):
     second: Machine
     third: Machine
 
-    def begin(self, machine: Machine, act: Callable[[Connection], Any], process: Process | None = None) -> Visit:
-        """Start a thread with a connection, by default in the process that hosts the node."""
+    @cached_property
+    def _shared(self) -> dict[Process, Share]:
+        return {}
+
+    def begin(
+        self,
+        machine: Machine,
+        act: Callable[[Connection], Any],
+        process: Process | None = None,
+        *,
+        shares: bool = False,
+    ) -> Visit:
+        """Start a thread with a connection, by default in the process that hosts the node.
+
+        The thread has an origin and a watcher of its own, unless it ``shares`` them with other such threads.
+        """
         visit, process = Visit(), process or machine.process
 
         def run() -> None:
             began = self.world.now
-            connection = Connection(Share(machine, process), timeout=self.scenario.timeout)
+            node = Share(machine, process)
+            connection = Connection(
+                self._shared.setdefault(process, node) if shares else node, timeout=self.scenario.timeout
+            )
             try:
                 try:
                     visit.result = act(connection)

@@ -236,6 +236,10 @@ class Sequencer:
         holder.notified, holder.spare, holder.urged = bool(self._queue), True, holder.urged or urges
         return holder
 
+    def count_writes(self) -> int:
+        """Return the number of queued direct writes."""
+        return sum(isinstance(each, Write) and bool(each.source) for each in self._queue)
+
     def waiting(self) -> Iterator[Lease]:
         """Return the queued claims, in order."""
         return (waiting for waiting in self._queue if isinstance(waiting, Lease))

@@ -143,7 +143,9 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
-            "write_lock": write_lock_status([turns_report(self._lease_queue), *turns], self._transactions.holders()),
+            "write_lock": write_lock_status(
+                [turns_report(self._lease_queue, self._leader.sequencer), *turns], self._transactions.holders()
+            ),
             "waiting": len(self._leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
@@ -258,7 +260,7 @@ class Report:
             **self._preference.progress(),
             "speaks": self._config.protocols[1],
             "turn": self._lease_queue.who(),
-            "turns": turns_report(self._lease_queue),
+            "turns": turns_report(self._lease_queue, self._leader.sequencer),
             "transactions": self._transactions.to_report(),
             "receiving": self._upkeep.receiving,
             "lacking": sorted(self._driver.view.awaits_copies),

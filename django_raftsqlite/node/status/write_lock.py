@@ -8,15 +8,16 @@ from collections.abc import Iterable
 from ...sqlite.replay.row_locks import Holders
 from ...sqlite.text import target_table
 from ..cluster.lease import LeaseQueue
+from ..cluster.sequencer import Sequencer
 from ..messages import TurnsReport
 from ..status_types import WriteLockStatus
 
 
-def turns_report(queue: LeaseQueue) -> TurnsReport:
-    """Return what a node tells the others about its own turns."""
+def turns_report(queue: LeaseQueue, sequencer: Sequencer) -> TurnsReport:
+    """Return what a node tells the others about its own turns. The leader also counts direct writes."""
     turn = queue.holder
     holder = ("", "") if turn is None else (turn.author.transaction, target_table(turn.what))
-    return round(queue.utilization(), 3), len(queue) + queue.held_back, *holder
+    return round(queue.utilization(), 3), len(queue) + queue.held_back + sequencer.count_writes(), *holder
 
 
 def write_lock_status(reports: Iterable[TurnsReport], holders: Holders) -> WriteLockStatus:

@@ -1,0 +1,208 @@
+"""Many writers at once, in virtual time: what each waiter costs, and that everybody gets through."""
+
+import cProfile
+import logging
+from collections import Counter
+
+import pytest
+
+from django_raftsqlite.dbapi.waiting.rows import DRAIN_SECONDS
+from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
+from django_raftsqlite.management.text import render_overview
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+
+from .scripted import scripted
+from .test_row_locks import CREATE, FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, keep_busy, results
+
+
+def crowd(cluster, size, act, pause=0.0):
+    visits = []
+    for number in range(size):
+        visits.append(cluster.begin(cluster.machines[number % 3], act, shares=True))
+        cluster.let_pass(pause)
+    return visits
+
+
+def status(cluster):
+    return cluster.do(cluster.first, lambda _: cluster.first.host.status()).result
+
+
+def calls_for_each_writer(size, visitor, holder):
+    """Count the package's function calls on all machines, from the arrival of a crowd until all are served."""
+    with scripted() as cluster:
+        results(cluster, *crowd(cluster, 3, alone(OTHER)))
+        cluster.begin(cluster.second, holder(cluster))
+        cluster.let_pass(0.05)
+        with cProfile.Profile(builtins=False) as profile:
+            balances = [result[-1] for result in results(cluster, *crowd(cluster, size, visitor(cluster)))]
+        assert sorted(balances) == list(range(102, 102 + size))
+    return sum(each.callcount for each in profile.getstats() if "django_raftsqlite" in each.code.co_filename) / size
+
+
+@pytest.mark.parametrize(
+    ("visitor", "mode"),
+    [
+        pytest.param(lambda cluster: atomic(cluster, FIRST), "", id="a row"),
+        pytest.param(lambda cluster: atomic(cluster, CREATE, FIRST), "", id="an order, then a row"),
+        pytest.param(lambda _: alone(FIRST), "", id="a direct write to a locked table"),
+        pytest.param(lambda cluster: atomic(cluster, FIRST, mode="IMMEDIATE"), "IMMEDIATE", id="the turn"),
+    ],
+)
+def test_a_writer_among_100_costs_no_more_than_among_10(visitor, mode):
+    def holder(cluster):
+        return atomic(cluster, FIRST, 0.3, mode=mode)
+
+    assert calls_for_each_writer(100, visitor, holder) < 1.1 * calls_for_each_writer(10, visitor, holder)
+
+
+def test_a_crowd_is_served_in_order_of_arrival_and_the_renewals_of_a_process_share_an_entry():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, FIRST, 6.0)
+        visits = crowd(cluster, 30, atomic(cluster, FIRST), 0.05)
+        before = status(cluster)["applied_index"]
+        cluster.let_pass(2.0)
+        assert status(cluster)["applied_index"] - before <= 2 * 4 * 4  # four processes; a batch may be split
+        assert results(cluster, *visits) == [[balance] for balance in range(102, 132)]
+
+
+@pytest.mark.parametrize("holder_is_last", [False, True])
+def test_a_deadlock_inside_a_crowd_ends_the_last_to_join_it_and_nobody_else(holder_is_last):
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 3.0 if holder_is_last else 0.5, SECOND)
+        other = hold(cluster, cluster.third, SECOND, 1.0, FIRST)
+        visits = crowd(cluster, 30, atomic(cluster, FIRST), 0.05)
+        victim, survivor = (holder, other) if holder_is_last else (other, holder)
+        assert isinstance(cluster.end(victim).result, TransactionConflict) and "deadlock" in str(victim.result)
+        assert victim.seconds < (3.0 if holder_is_last else 1.0) + 1.5
+        assert all(isinstance(each, list) for each in results(cluster, survivor, *visits))
+
+
+def test_a_holder_returns_before_newcomers():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 0.5)
+        for _ in range(20):
+            cluster.begin(cluster.second, atomic(cluster, OTHER, 0.1, mode="DEFERRED"))
+        assert cluster.end(holder).seconds < 0.8
+
+
+def test_holders_that_return_again_and_again_do_not_starve_newcomers():
+    with scripted() as cluster:
+        jobs = [cluster.begin(cluster.second, atomic(cluster, *[CREATE, 0.06] * 40)) for _ in range(4)]
+        cluster.let_pass(2.0)
+        assert cluster.do(cluster.second, atomic(cluster, OTHER)).seconds < 0.5
+        assert not any(job.over for job in jobs)
+
+
+def test_a_writer_that_waits_longer_than_the_timeout_keeps_its_place_for_the_turn():
+    with scripted(timeout=1.0) as cluster:
+        cluster.begin(cluster.second, atomic(cluster, OTHER, 1.5, mode="IMMEDIATE"))
+        cluster.let_pass(0.1)
+        early = cluster.begin(cluster.second, atomic(cluster, FIRST))
+        cluster.let_pass(0.7)
+        assert results(cluster, early, cluster.begin(cluster.second, atomic(cluster, FIRST))) == [[101], [102]]
+
+
+def test_the_queue_for_a_row_ends_although_brief_transactions_keep_coming():
+    with scripted() as cluster:
+        served = Counter()
+
+        def buy(connection):
+            while True:
+                atomic(cluster, FIRST, 0.002, CREATE, 0.002)(connection)
+                served[connection] += 1
+
+        hold(cluster, cluster.second, FIRST, 0.5)
+        crowd(cluster, 18, buy)
+        cluster.wait(lambda: len(cluster.first.row_locks) == 19, 1.0, "all are queued")
+        cluster.wait(lambda: not cluster.first.row_locks, 2.0, "the queue has ended")
+        served.clear()
+        cluster.wait(lambda: len(served) == 18, 1.0, "all are served again")
+
+
+@pytest.mark.parametrize("mode", ["", "DEFERRED"])
+def test_a_commit_ends_although_its_parents_are_never_free_at_once(mode):
+    with scripted() as cluster:
+        schema = "CREATE TABLE price (id INTEGER PRIMARY KEY, a REFERENCES account DEFERRABLE INITIALLY DEFERRED)"
+        cluster.do(cluster.first, lambda connection: connection.execute(schema))
+        for number in (0, 1, 2, 0, 1, 2):
+            lock = f"SELECT id FROM account WHERE id = {number} {FOR_UPDATE}"
+            keep_busy(cluster, cluster.machines[number], atomic(cluster, lock, 0.4))
+            cluster.let_pass(0.13)
+        job = cluster.begin(cluster.second, atomic(cluster, "INSERT INTO price (a) VALUES (0), (1), (2)", mode=mode))
+        cluster.wait(lambda: job.over, 6.0, "the job has committed")
+        assert job.result == []
+
+
+def migration(cluster):
+    return cluster.begin(cluster.first, atomic(cluster, "CREATE TABLE coupon (code)", mode="IMMEDIATE"))
+
+
+def test_a_migration_that_waits_for_a_job_lets_visitors_pass_and_names_the_job(monkeypatch):
+    warned = []
+    monkeypatch.setattr(logging.getLogger("django_raftsqlite.statements"), "warning", lambda *a: warned.append(a))
+    with scripted() as cluster:
+        job = hold(cluster, cluster.second, FIRST, 8.0)
+        (name,), migrating = cluster.first.row_locks, migration(cluster)
+        cluster.let_pass(0.1)
+        waits = [cluster.do(cluster.third, atomic(cluster, THIRD, 0.3)).seconds - 0.3 for _ in range(15)]
+        assert waits[0] < DRAIN_SECONDS + 0.1 and max(waits[1:]) < 0.1
+        assert not migrating.over and f"waits for transaction {name}" in warned[0][0] % warned[0][1:]
+        assert results(cluster, job, migrating) == [[101], []]
+
+
+@pytest.mark.parametrize("seconds", [0.5, 2.5])
+def test_visitors_whose_locks_overlap_do_not_starve_a_migration(seconds):
+    with scripted() as cluster:
+        for machine, sql in zip(cluster.machines, (FIRST, SECOND, THIRD), strict=True):
+            keep_busy(cluster, machine, atomic(cluster, sql, seconds))
+            cluster.let_pass(seconds / 3)
+        migrating = cluster.end(migration(cluster))
+        assert migrating.result == [] and migrating.seconds < 2 * seconds + 0.5
+
+
+@pytest.mark.parametrize(("pause", "outwaits"), [(0.0, False), (0.012, True)])
+def test_only_a_transaction_that_has_worked_for_the_timeout_waits_without_a_limit(pause, outwaits):
+    with scripted(timeout=1.0, apply_timeout=2.0) as cluster:
+        hold(cluster, cluster.second, FIRST, 8.0)
+        hold(cluster, cluster.second, SECOND, 2.0)  # waiting is no work
+        result = cluster.do(cluster.third, atomic(cluster, SECOND, *[CREATE, pause] * 100, FIRST)).result
+        assert result[-1] == 102 if outwaits else isinstance(result, LeaseTimeout)
+
+
+def test_the_status_names_the_table_and_the_transaction_for_which_most_writers_wait():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, FIRST, 5.0)
+        (name,) = cluster.first.row_locks
+        hold(cluster, cluster.third, SECOND, 5.0)
+        crowd(cluster, 25, atomic(cluster, FIRST))
+        crowd(cluster, 2, atomic(cluster, SECOND))
+        cluster.let_pass(1.5)
+        shown = render_overview({"default": status(cluster)}, 0)
+        assert f"25 of 27 waiting writers wait for transaction {name}, on the table account" in shown
+
+
+def test_the_status_adds_up_all_members_turns_of_the_last_minute():
+    with scripted() as cluster:
+        cluster.do(cluster.second, atomic(cluster, FIRST, 6.0, mode="IMMEDIATE"))
+        holder = cluster.begin(cluster.third, atomic(cluster, FIRST, 3.0, mode="IMMEDIATE"))
+        cluster.let_pass(0.1)
+        crowd(cluster, 3, atomic(cluster, SECOND))
+        cluster.let_pass(1.5)
+        awaited = status(cluster)["write_lock"]["most_awaited"]
+        assert awaited["table"] == "account" and awaited["transaction"] and awaited["waiting"] == 3
+        cluster.end(holder)
+        cluster.let_pass(1.0)
+        assert status(cluster)["write_lock"]["held"] == pytest.approx(9 / 60, abs=0.01)
+        cluster.let_pass(61.0)
+        assert status(cluster)["write_lock"] == {"held": 0.0, "waiting": 0, "most_awaited": None}
+
+
+@pytest.mark.parametrize(("computes", "steps_aside"), [(True, False), (False, True)])
+def test_a_request_steps_aside_for_its_equals_only_if_it_waits_rather_than_computes(computes, steps_aside):
+    with scripted() as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("django_raftsqlite.dbapi.waiting.gaps.thread_time", lambda: cluster.world.now * computes)
+        request = atomic(cluster, *[CREATE, 0.005] * 30, 0.04)
+        results(cluster, *crowd(cluster, 3, request))  # each process gets to know the code
+        before = status(cluster)["version"]
+        results(cluster, *crowd(cluster, 6, request))
+        assert (status(cluster)["version"] - before > 6) == steps_aside
