@@ -161,6 +161,12 @@ def sql(query: str, parameters: list[Any] | None = None) -> Any:
         return cursor.fetchall() if cursor.description else None
 
 
+def atomically(queries: list[str]) -> Any:
+    """Run some statements in one transaction, and return the rows of the last."""
+    with transaction.atomic():
+        return [sql(query) for query in queries][-1]
+
+
 def begin() -> None:
     """Enter an atomic() block."""
     block = transaction.atomic()
@@ -297,6 +303,7 @@ VERBS: dict[str, Callable[..., Any]] = {
         accounts,
         open_accounts,
         sql,
+        atomically,
         begin,
         commit,
         undo,

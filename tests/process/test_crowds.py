@@ -1,0 +1,105 @@
+"""A crowd waits for one row on three nodes, while processes die or a member runs the previous release."""
+
+from __future__ import annotations
+
+from concurrent.futures import wait
+from contextlib import closing
+
+import apsw
+import pytest
+
+from django_raftsqlite import __version__
+from django_raftsqlite.sqlite.replay.row_locks import LEASE_MS, read_holders
+from tests.support.archives import unpacked
+from tests.support.deadlines import scaled
+from tests.support.marks import soak
+
+from .cluster import ROOT, TESTPROJECT, until_accepted, wait_until
+from .test_rolling_upgrade import PREVIOUS
+
+SELL = "UPDATE ticket SET sold = sold + 1 RETURNING sold"
+NOT_COMMITTED = {"TransactionConflict", "Unavailable", "HostLost", "LeaseTimeout"}
+
+
+def open_sale(cluster):
+    cluster.start(migrate=False)
+    cluster[0].call("sql", query="CREATE TABLE ticket AS SELECT 0 AS sold")
+    cluster[0].call("sql", query="CREATE TABLE purchase (id INTEGER PRIMARY KEY AUTOINCREMENT, buyer)")
+    cluster.converge()
+
+
+def hold(cluster, worker):
+    worker.call("begin", "holder")
+    worker.call("sql", "holder", query="UPDATE ticket SET sold = sold")
+    await_waiters(cluster, 0)
+
+
+def buy(worker, buyer):
+    return worker.send("atomically", str(buyer), queries=[f"INSERT INTO purchase (buyer) VALUES ({buyer})", SELL])
+
+
+def await_waiters(cluster, count):
+    with closing(apsw.Connection(str(cluster[0].name), apsw.SQLITE_OPEN_READONLY)) as file:
+        file.set_busy_timeout(5000)
+
+        def all_wait():
+            holders = read_holders(file)
+            return len(holders) > count == sum(each.wanted is not None for each in holders.values())
+
+        wait_until(f"{count} buyers wait", all_wait, scaled(30), every=0.1)
+
+
+def verify(node):
+    until_accepted("the copies are equal", lambda: node.call("raft", words=["verify"]), "CommandError")
+
+
+@pytest.mark.parametrize("victims", [soak("holder"), soak("host"), soak("leader"), "host holder leader"])
+def test_each_of_120_purchases_counts_once_or_fails_clearly(new_cluster, victims):
+    cluster = new_cluster(election_timeout=scaled(0.5))
+    open_sale(cluster)
+    leader, (host, other) = cluster.wait_leader(), cluster.followers()
+    holder, workers = other.attach(), [node.attach() for node in cluster]  # each takes over if its host dies
+    hold(cluster, holder)
+    purchases = [buy(workers[buyer % 3], buyer) for buyer in range(120)]
+    await_waiters(cluster, 120)
+    if "host" in victims:
+        host.kill()
+    if "holder" in victims:
+        holder.kill()
+    else:
+        holder.send("commit", "holder")
+    if "leader" in victims:
+        wait_until(
+            "the sale runs", lambda: other.call("sql", query="SELECT 1 FROM ticket WHERE sold >= 10"), scaled(30)
+        )
+        leader.kill()
+    errors = [(error := each.exception(scaled(70))) and error.kind for each in purchases]
+    print({kind or "served": errors.count(kind) for kind in set(errors)})
+    verify(other)
+    buyers = [buyer for (buyer,) in other.call("sql", query="SELECT buyer FROM purchase")]
+    assert other.call("sql", query="SELECT sold FROM ticket") == [[len(buyers)]]
+    counts = {None: {1}, "CommitOutcomeUnknown": {0, 1}} | {kind: {0} for kind in NOT_COMMITTED}
+    assert all(buyers.count(buyer) in counts[kind] for buyer, kind in enumerate(errors))
+    assert errors.count(None) >= (120 if victims == "holder" else 35)
+
+
+@pytest.mark.parametrize("older_leads", [True, soak(False)])
+def test_a_member_of_the_previous_release_keeps_the_locks_and_their_order(new_cluster, older_leads):
+    cluster = new_cluster(election_timeout=scaled(0.5))
+    older, newer = cluster[1], cluster[0]
+    older.environment |= {"PYTHONSAFEPATH": "1", "PYTHONPATH": f"{unpacked(PREVIOUS)}:{ROOT}:{TESTPROJECT}"}
+    older.status = lambda: older.call("status")  # its socket admits only its own release
+    older.settings["OPTIONS"]["priority"] = 2 if older_leads else 0
+    open_sale(cluster)
+    wait_until("the chosen release leads", lambda: (newer.status()["leader"] == older.address) == older_leads)
+    assert older.status()["package"] != __version__
+    holder = newer if older_leads else older
+    hold(cluster, holder)
+    purchases = []
+    for buyer in range(9):
+        purchases.append(buy(cluster[buyer % 3].worker, buyer))
+        await_waiters(cluster, len(purchases))
+    assert not wait(purchases, LEASE_MS / 1000 + 1).done  # only renewals keep the locks for so long
+    holder.call("commit", "holder")
+    assert [each.result(scaled(30)) for each in purchases] == [[[sold]] for sold in range(1, 10)]
+    verify(newer)
