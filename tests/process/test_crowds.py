@@ -89,9 +89,8 @@ def test_a_member_of_the_previous_release_keeps_the_locks_and_their_order(new_cl
     older, newer = cluster[1], cluster[0]
     older.environment |= {"PYTHONSAFEPATH": "1", "PYTHONPATH": f"{unpacked(PREVIOUS)}:{ROOT}:{TESTPROJECT}"}
     older.status = lambda: older.call("status")  # its socket admits only its own release
-    older.settings["OPTIONS"]["priority"] = 2 if older_leads else 0
     open_sale(cluster)
-    wait_until("the chosen release leads", lambda: (newer.status()["leader"] == older.address) == older_leads)
+    cluster.make_leader(older if older_leads else newer)
     assert older.status()["package"] != __version__
     holder = newer if older_leads else older
     hold(cluster, holder)
