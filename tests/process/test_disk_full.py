@@ -111,7 +111,7 @@ def test_a_node_whose_log_is_full_stops_and_says_why_while_the_others_go_on(
     with pytest.raises(RemoteError, match="is full") as refused:
         victim.call("create", text="on the full node")
     assert refused.value.kind == "Unavailable"
-    assert isinstance(victim.call("texts"), list), "local reads go on"
+    assert victim.call("count", text="on the full node", level="local") == 0, "local reads go on"
 
     for number, node in enumerate(others * 5):
         text = f"after the fault {number}"

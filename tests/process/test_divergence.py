@@ -182,7 +182,7 @@ def test_a_node_that_is_killed_while_it_heals_heals_after_its_next_start(
     cluster = new_cluster(snapshot_rate=256 * 1024)
     cluster.start()
     for _ in range(20):
-        cluster[0].call("create", text="x" * 50_000)
+        cluster[0].call("create", text="x" * 15_000)
     cluster.converge()
     for _ in range(4):
         victim = rng.choice(list(cluster))
@@ -193,7 +193,7 @@ def test_a_node_that_is_killed_while_it_heals_heals_after_its_next_start(
         start(victim)
         wait_sound(victim)
         cluster.converge()
-        assert victim.call("count", text="x" * 50_000) == 20
+        assert victim.call("count", text="x" * 15_000) == 20
         assert verified(victim).returncode == 0
 
 

@@ -338,6 +338,7 @@ def test_guests_of_a_host_that_stands_still_are_told_which_process_it_is(new_clu
     node.call("open_accounts", number=1)
     guest = node.attach()
     guest.call("create", text="before")
+    guest.call("count", text="before")  # only a process's first current read needs the host
     guest.call("begin", session="transaction")
     guest.call("lock_account", session="transaction", name="account 0")
     assert node.worker is not None
