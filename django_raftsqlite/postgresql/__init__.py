@@ -16,4 +16,5 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``inverted`` builds and uses the indexes that stand for GIN and GiST.
 - ``collation`` gives text the order of a locale, and builds the indexes for it.
 - ``switching`` makes an existing database agree with the setting, and ``marker`` tells whether it does.
+- ``plain_sqlite`` finds what Django's own backend cannot do with a schema.
 """
