@@ -430,8 +430,7 @@ class Executor:
         """Return whether a direct write would probably be refused because of row locks, and waste a log entry."""
         with suppress(apsw.Error):
             connection = self._readers.idle().connection
-            claims = self._node.row_claims
-            holders = claims.last_read = claims.last_read.reread(connection)
+            holders = self._node.row_claims.read(connection)
             return bool(holders) and may_be_blocked(connection, holders, sql)
         return False
 

@@ -14,7 +14,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import raise_if_interruption
 from ..exceptions import Error
-from ..node.api import Author, LeaseLost, Urgency, WriteSession
+from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Urgency, WriteSession
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.replay import row_locks
@@ -33,6 +33,9 @@ from .settling.pace import Pace
 from .settling.parts import SettledPart
 from .transaction import State, savepoint_statement
 from .waiting.rows import JOB_WORK
+
+CROWD = 8
+"""The number of waiters from which a transaction does not at once free an awaited row that it no longer needs."""
 
 _SOURCE = re.compile(r'(?:from|join)\s+"?(\w+)')
 
@@ -174,10 +177,26 @@ class ReadCommittedTransaction(CooperativeTransaction):
         return result
 
     def _release_unneeded(self) -> None:
-        if not self._is_large:
-            super()._release_unneeded()
-        elif self._locks.exceed(self._net):
-            self._owes_release = True
+        if self.policy.locks_rows and self._locks.exceed(self._net):
+            if self._is_large:
+                self._owes_release = True
+            elif self._steps_aside_soon and self._is_in_crowd():
+                # If all want the first free ticket, the others would only run again to queue for the next one.
+                self._owes_release = True
+                self._follow(self.policy, self._allowance._replace(pause=MAX_PAUSE_SECONDS))
+            else:
+                self.step_aside(Urgency.IF_SAFE)
+
+    def _is_in_crowd(self) -> bool:
+        record = self._locks.record
+        if record is None or record.wanted is None or self.state is not State.HAS_TURN:
+            return False
+        with suppress(Error, apsw.Error):  # the statement's own outcome must reach the application
+            return (
+                self._node.row_claims.read(self._readers.idle().connection).count_waiters(record.wanted.table)
+                >= CROWD
+            )
+        return False
 
     # ---- the script
 

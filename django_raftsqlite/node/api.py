@@ -12,7 +12,7 @@ from typing import IO, Any, Literal, NamedTuple, Protocol
 
 from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
-from ..sqlite.determinism.connections import PAGE_SIZE
+from ..sqlite.determinism.connections import PAGE_SIZE, Connection
 from ..sqlite.determinism.functions import Registrar
 from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, RowClaimChange, RowLock, Statement
 from ..sqlite.errors import StatementError
@@ -453,8 +453,8 @@ class Watcher(Protocol):
 class Claims(Protocol):
     """An object that keeps the published row locks of this process's transactions from expiring."""
 
-    last_read: Holders
-    """All records as any thread of this process last read them, which spares the next one their decoding."""
+    def read(self, reader: Connection) -> Holders:
+        """Return all records that a reader sees. Only those are decoded that have changed since the last call."""
 
     def add(self, transaction: str) -> None:
         """Renew a transaction's locks from now on. Raises RuntimeError if no thread is available."""

@@ -90,7 +90,8 @@ def test_a_member_of_the_previous_release_keeps_the_locks_and_their_order(new_cl
     older.environment |= {"PYTHONSAFEPATH": "1", "PYTHONPATH": f"{unpacked(PREVIOUS)}:{ROOT}:{TESTPROJECT}"}
     older.status = lambda: older.call("status")  # its socket admits only its own release
     open_sale(cluster)
-    cluster.make_leader(older if older_leads else newer)
+    if cluster.wait_leader() is not (leader := older if older_leads else newer):
+        until_accepted("it leads", lambda: newer.call("raft", words=["transfer", leader.address]), "CommandError")
     assert older.status()["package"] != __version__
     holder = newer if older_leads else older
     hold(cluster, holder)

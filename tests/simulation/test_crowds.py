@@ -77,6 +77,17 @@ def test_a_deadlock_inside_a_crowd_ends_the_last_to_join_it_and_nobody_else(hold
         assert all(isinstance(each, list) for each in results(cluster, survivor, *visits))
 
 
+def test_a_crowd_that_wants_the_first_free_row_does_not_queue_again_for_each_row():
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, *[CREATE] * 41))
+        take = "DELETE FROM created WHERE id = (SELECT min(id) FROM created) RETURNING id"
+        hold(cluster, cluster.second, take, 2.0)
+        visits = crowd(cluster, 40, atomic(cluster, take, 0.03), 0.03)
+        before = status(cluster)["version"]
+        assert results(cluster, *visits)[:30] == [[ticket] for ticket in range(2, 32)]
+        assert status(cluster)["version"] - before < 2 * 40
+
+
 def test_a_holder_returns_before_newcomers():
     with scripted() as cluster:
         holder = hold(cluster, cluster.second, FIRST, 0.5)

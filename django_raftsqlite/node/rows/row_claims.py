@@ -11,6 +11,7 @@ from math import inf
 from ...common.clock import monotonic
 from ...common.shortages import outlives_shortages, start_thread
 from ...exceptions import Error
+from ...sqlite.determinism.connections import Connection
 from ...sqlite.replay.locks import LockAction, LockRequest
 from ...sqlite.replay.row_locks import Holders, claim_request
 from ..threads import Signal
@@ -41,7 +42,7 @@ class RowClaims:
     """
 
     def __init__(self, send: Send, timeout: float) -> None:
-        self.last_read = Holders()
+        self._last_read = Holders()
         self._send = send
         self._timeout = timeout
         self._mutex = threading.Lock()
@@ -49,6 +50,10 @@ class RowClaims:
         self._changed = Signal()
         self._thread: threading.Thread | None = None
         self._closed = False
+
+    def read(self, reader: Connection) -> Holders:
+        holders = self._last_read = self._last_read.reread(reader)
+        return holders
 
     def add(self, transaction: str) -> None:
         with self._mutex:

@@ -308,6 +308,10 @@ class Holders(Mapping[str, Holder]):
         """Return how many transactions want a row."""
         return len(self._queues.get(lock[:2], ()))
 
+    def count_waiters(self, table: str) -> int:
+        """Return how many transactions want a lock in a table."""
+        return len(self._tables.get((table, _AWAITED), ()))
+
     def sharing_threads(self) -> list[list[str]]:
         """Return the transactions of each thread that has several."""
         threads = self._threads.values() if len(self._threads) < len(self) else ()
