@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import random
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,9 @@ from django.db.models.functions import Lower, Now
 
 from django_raftsqlite.migrating.comparing.history import History
 from django_raftsqlite.migrating.comparing.tables import Comparison
+from tests.support.seeds import choose_seed
 from tests.support.setups import POSTGRESQL
+from tests.unit.django import test_random_migrations as randomly
 
 from .databases import Databases, as_default
 from .test_columns import applied, text
@@ -175,6 +179,44 @@ def test_a_mending_rebuild_refuses_a_table_that_has_got_another_column(state: Pr
     sql("ALTER TABLE queries_row ADD more int")
     with pytest.raises(OperationalError, match="number of result columns"):
         mend(state, found)
+
+
+def test_after_random_skipped_operations_the_mended_table_refuses_what_a_migrated_one_does(databases) -> None:
+    def outcome(operations: list[Any]) -> tuple[list[str], list[bool]]:
+        randomly.drop_tables(connection)
+        migration = ops.Migration("step", "random")
+        migration.operations = operations
+        assert randomly.run(connection, ProjectState(), operations)
+        compare = partial(Comparison, connection, state.apps.get_model("random", "Row"), lambda: History([migration]))
+        mend(state, found := compare())
+        assert compare().differences == [], (found.statements, operations)
+        return found.differences + found.notes, randomly.refusals(connection, rows, keep=False)
+
+    rng, key, mended = random.Random(choose_seed()), ("id", models.AutoField(primary_key=True)), 0
+    with as_default(databases.here):
+        for _ in range(randomly.HISTORIES // 2):
+            make, state = randomly.Generator(rng), ProjectState()
+            fields = [(name, make.field()) for name in randomly.NAMES[:3]]
+            steps = [ops.CreateModel("Owner", [key]), ops.CreateModel("Row", [key, *fields])]
+            for step in steps:
+                step.state_forwards("random", state)
+            for _ in range(10):
+                steps.append(make.operation(state))
+                steps[-1].state_forwards("random", state)
+            rows = [row for row in make.rows(state, range(100, 120)) if len(row) == _written_fields(state)]
+            if not randomly.run(connection, ProjectState(), steps):
+                continue  # a constraint uses the time
+            reported, expected = outcome(steps)
+            differences, seen = outcome([*steps[:7], ops.SeparateDatabaseAndState(state_operations=steps[7:])])
+            assert (reported, seen[: len(rows)]) == ([], expected[: len(rows)]), "\n".join(differences)
+            mended += len(differences)
+            randomly.drop_tables(connection)
+    assert mended > randomly.HISTORIES // 2
+
+
+def _written_fields(state: ProjectState) -> int:
+    """Count the fields that Django names in an INSERT. A column may keep a default that its field has given up."""
+    return sum(not field.generated for field in state.models["random", "row"].fields.values())
 
 
 def test_the_trial_migrate_and_the_check_print_the_same_mending_migration(tmp_path: Path) -> None:

@@ -45,6 +45,8 @@ class Comparison:
         self._parts = [each for each in stored.parts if not each.is_ours]
         self._needs_rebuild = False
         self._compare_columns(columns_of(declared.clauses))
+        before = columns_of(stored.clauses)
+        self._changed_columns = {name for name, column in self._columns.items() if column != before.get(name)}
         self._compare_rules(declared, self._as_mended(stored))
         if self._needs_rebuild:
             self.statements += rebuild_script(editor, self._as_mended(stored))
@@ -181,11 +183,16 @@ class Comparison:
             return False  # an index of a kind that SQLite lacks, which `raft status` looks after
         if stored.kind != wanted.kind or stored.columns != wanted.columns:
             return True
+        if stored.columns & self._changed_columns:
+            return True  # the SQL of ~Q(a=1), for one, depends on whether a may be NULL
         history = self._history()
         if stored.name in history.created:
             return not history.has_written(stored)
         # Another release, of Django or of this package, may have written the same in other words.
-        self.notes.append(f"The {stored} is written `{stored.source.sql}`, and by the model `{wanted.source.sql}`.")
+        self.notes.append(
+            f"The {stored} is written `{stored.source.sql}`, and by the model `{wanted.source.sql}`. "
+            "If these differ in meaning, remove and add it in a new migration."
+        )
         return False
 
     def _dropping(self, rule: Rule) -> str | None:
