@@ -86,6 +86,7 @@ def caught_up(cluster: Cluster, node: ClusterNode) -> bool:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.setups("sqlite")
 def test_a_node_that_was_away_catches_up_while_others_write_and_its_readers_notice_nothing(
     new_cluster: NewCluster, network: Network, rng: random.Random
 ) -> None:

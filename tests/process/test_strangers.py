@@ -165,6 +165,7 @@ def test_a_node_with_a_wrong_secret_stays_outside_and_is_told_why(new_cluster: N
     wait_until("it has caught up, and so may serve its file", lambda: (outsider.status() or {}).get("ready"))
     outsider.stop()
     outsider.settings["OPTIONS"]["secret"] = "another secret, long enough as well"
+    outsider.settings["OPTIONS"]["reads"] = "local"
     outsider.start()
     members[0].call("migrate", wait=60)
     members[0].call("create", text="without the outsider")

@@ -141,7 +141,7 @@ def test_one_member_without_room_costs_the_others_nothing(
     others[0].call("sql", query=INDEX, wait=60)
     wait_until("it says that it is stuck", lambda: stuck(victim))
     refused(victim, disk)
-    assert isinstance(victim.call("texts"), list), "local reads go on"
+    assert victim.call("count", text="0", level="local") == 0, "local reads go on"
     for number in range(10):
         others[number % 2].call("create", text=f"{number}")
     disk.make_room("256m")

@@ -242,7 +242,7 @@ class Load:
             self._stop.wait(PAUSE_AFTER_FAILURE)
             return
         self._protocol.write("seen", "watch", text)
-        if after < before or (after != before and is_serializable()):
+        if before != after:
             self._protocol.write("wrong", "watch", text, f"{before} and then {after} in one transaction")
         if before < seen:
             self._protocol.write("wrong", "watch", text, f"{before} after {seen}")
