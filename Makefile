@@ -112,6 +112,9 @@ histories: $(WITH)test-quick  ## The simulation with random priorities, and with
 	$(BIN)/python -m tests.simulation.priorities --seeds $(or $(SEEDS),200) --start $(or $(START),0)
 	$(BIN)/python -m tests.simulation.histories --seeds $(or $(SEEDS),200) --start $(or $(START),0) --jobs 2
 
+interruptions: $(INSTALLED)  ## A signal's exception at random points of the package: SEEDS=5000 START=0.
+	$(BIN)/python -m tests.interruptions --seeds $(or $(SEEDS),5000) --start $(or $(START),0)
+
 ORACLE = $(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0)) $(if $(COMPATIBILITY),--compatibility)
 
 oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, then of busy ones, compared with PostgreSQL: SEEDS=2000 START=0 COMPATIBILITY=1, or SEED=17.

@@ -77,7 +77,8 @@ class Site:
 @contextmanager
 def three_nodes(parent: Path, setup: str) -> Iterator[tuple[Site, Cluster]]:
     """Run `raft node` three times, in one of the README's setups."""
-    cluster = Cluster(Path(tempfile.mkdtemp(dir=parent)), host=False, **setups.RECOMMENDED[setup])
+    options = setups.BACK_TO_BARE | setups.RECOMMENDED[setup]
+    cluster = Cluster(Path(tempfile.mkdtemp(dir=parent)), host=False, **options)
     command, servers = [*ENDS_WITH_PARENT, sys.executable, "-m", "django", "raft", "node"], []
     with ExitStack() as stack:
         for node in cluster:
