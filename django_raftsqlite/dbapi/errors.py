@@ -124,6 +124,8 @@ def borrowed(pool: ReaderPool) -> Iterator[Connection]:
         reader = pool.acquire()
         try:
             yield reader
+            if reader.in_transaction:  # now, so that an interruption of release() leaves no snapshot
+                reader.execute("ROLLBACK")
         finally:
             pool.release(reader)
     except apsw.Error as error:

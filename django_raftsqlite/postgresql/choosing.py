@@ -19,6 +19,7 @@ from django.db.models import Max, Min
 from django.db.models.lookups import IStartsWith
 from django.db.models.sql.compiler import SQLCompiler
 
+from ..common.interruptions import clear_frames, is_interruption
 from ..exceptions import Error
 from ..gateway import Gateway, SQLiteConnection
 from ..sqlite.text import quoted
@@ -82,12 +83,19 @@ class Choosing(SQLCompiler):
         if not taken or self._needs_no_trial(taken):
             return sql
         if (key := repr(sql)) not in chosen:
-            with suppress(Error), Gateway.behind(self.connection).reading() as reader:  # the query reports an outage
-                plain = cache(write)
-                judge = _Judge(self, reader, lambda: as_select(plain()))
-                while taken and not judge.accepts(Trial(reader, as_select(sql)), taken):
-                    rest = tuple(each for each in _ALL if each in taken)[1:]
-                    sql, taken = self._written(write, rest) if rest and judge.is_dear else (plain(), set())
+            try:
+                with Gateway.behind(self.connection).reading() as reader:
+                    plain = cache(write)
+                    judge = _Judge(self, reader, lambda: as_select(plain()))
+                    while taken and not judge.accepts(Trial(reader, as_select(sql)), taken):
+                        rest = tuple(each for each in _ALL if each in taken)[1:]
+                        sql, taken = self._written(write, rest) if rest and judge.is_dear else (plain(), set())
+            except Error:
+                pass  # the query reports an outage
+            except BaseException as error:
+                if is_interruption(error):
+                    clear_frames(error)  # ends the reader's loan, if `with` itself was interrupted
+                raise
             chosen[key] = sql
         return chosen[key]
 
