@@ -16,6 +16,7 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ..checks.moving import left_behind
+from ..common.interruptions import raise_if_interruption
 from ..configuration import configure
 from ..configuration.following import ENGINE
 from ..migrating.advice import OPTION
@@ -86,6 +87,7 @@ class Assessment:
             try:
                 yield from check(app_configs=None, databases=[DEFAULT_DB_ALIAS])
             except Exception as error:  # a module may query its tables when a check imports it
+                raise_if_interruption(error)
                 what = f"A system check failed on the empty temporary database: {type(error).__name__}: {error}"
                 self.unseen.append(Finding("", 0, what))
 

@@ -24,6 +24,8 @@ from django.conf import settings
 from django.core.files.base import File
 from django.core.files.storage import Storage, storages
 
+from ..common.interruptions import raise_if_interruption
+
 PIECE = 4 * 1024 * 1024
 """Bytes per request; Google requires a multiple of 256 KiB."""
 S3_PART = 5 * 1024 * 1024
@@ -70,9 +72,11 @@ class Store:
     def is_served(self) -> bool:
         """Return whether the files share a bucket with uploads or static files. Such a bucket may be public."""
         for alias in ("default", "staticfiles"):
-            with suppress(Exception):  # a fault in another storage must not stop a backup
+            try:
                 if (bucket := _bucket(self.storage)) and bucket == _bucket(storages[alias]):
                     return True
+            except Exception as error:  # a fault in another storage must not stop a backup
+                raise_if_interruption(error)
         return False
 
     def _key(self, path: str) -> str:

@@ -15,6 +15,7 @@ from typing import IO, Protocol
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from ..common import files
+from ..common.interruptions import raise_if_interruption
 from ..common.temporary import abandoned, machine_tag, mark_in_use
 from ..node.api import ArchiveStore
 from .object_stores import store_of
@@ -43,6 +44,7 @@ def _place_errors(what: str) -> Iterator[None]:
     except PlaceError:
         raise
     except Exception as error:
+        raise_if_interruption(error)
         line = str(error).partition("\n")[0]
         raise PlaceError(f"{what}: {line or type(error).__name__}") from error
 

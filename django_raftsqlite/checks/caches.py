@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
+from ..common.interruptions import raise_if_interruption
 from ..configuration import configure
 from ..configuration.purposes import may_be_ours
 from ..configuration.purposes import only_caches as only_caches  # noqa: PLC0414 - this is its older path
@@ -61,9 +62,11 @@ def of_caches() -> Iterator[checks.CheckMessage]:
 
 def is_a(path: str, kind: type) -> bool:
     """Return whether a dotted path names that class or a subclass of it."""
-    with suppress(Exception):  # Django reports a class that cannot be imported, if the site ever needs it
+    try:
         found = import_string(path)
         return isinstance(found, type) and issubclass(found, kind)
+    except Exception as error:  # Django reports a class that cannot be imported, if the site ever needs it
+        raise_if_interruption(error)
     return False
 
 

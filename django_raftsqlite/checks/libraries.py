@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ from django.core import checks
 from django.db import connections, router
 
 from .. import dbapi
+from ..common.interruptions import raise_if_interruption
 from ..configuration import Configuration
 
 _KNOWN_TYPE: Final = re.compile(
@@ -80,11 +80,13 @@ def of_tracing(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
 
 def _lost_type(field: Any, connection: Any) -> str | None:
     """Return a field's column type if SQLite gives it another meaning."""
-    with suppress(Exception):  # a library's field may need its own backend, which must not stop the checks
+    try:
         declared = field.db_parameters(connection)["type"]
         if declared and not _KNOWN_TYPE.match(declared):
             return str(declared)
         # Some fields fall back to plain text on other vendors.
         if field.db_type(SimpleNamespace(vendor="postgresql")).lower().startswith("citext"):
             return "citext"
+    except Exception as error:  # a library's field may need its own backend, which must not stop the checks
+        raise_if_interruption(error)
     return None

@@ -13,6 +13,7 @@ from django.core import checks
 from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
+from ..common.interruptions import raise_if_interruption
 from ..configuration import Configuration
 from ..migrating.advice import OPTION
 from ..migrating.skipping import listed
@@ -30,6 +31,7 @@ def of_tables(connection: Any) -> list[checks.CheckMessage]:
         # A database that is made for the other setup has a warning of its own.
         reports = compare(connection) if stored_compatibility(connection) == connection.compatibility else []
     except Exception as error:  # the node may have no content yet, and a migration may fail to load
+        raise_if_interruption(error)
         reports = [Report(f"The tables were not compared with the models: {type(error).__name__}: {error}")]
     return [
         checks.Warning(f"{connection.alias}: {text}", hint=remedy, id="raftsqlite.W067")

@@ -18,6 +18,7 @@ import django
 from django.conf import settings
 from django.core import checks
 
+from ..common.interruptions import raise_if_interruption
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
 from ..configuration.following import followed_by
@@ -235,6 +236,7 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
                 try:
                     found = classify(connection, command)
                 except Exception as error:
+                    raise_if_interruption(error)
                     yield checks.Error(
                         f'DATABASES["{alias}"]["OPTIONS"]["init_command"] has {command!r}, which every connection '
                         f"would fail with: {error}",
@@ -262,7 +264,8 @@ def _functions(alias: str, node: NodeConfig) -> Messages:
             hint='Correct the function that OPTIONS["functions"] names; see docs/functions.md.',
             id="raftsqlite.E006",
         )
-    except Exception:  # this database is empty, and the function may need the node's tables
+    except Exception as error:  # this database is empty, and the function may need the node's tables
+        raise_if_interruption(error)
         return
 
 

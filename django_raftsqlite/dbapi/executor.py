@@ -791,6 +791,7 @@ class Executor:
             try:
                 return classify(self._readers.current().connection, sql)
             except Exception as again:
+                raise_if_interruption(again)
                 error = again
         return self._classified_by_text(sql, error)
 

@@ -23,6 +23,7 @@ from django.http.response import HttpResponseBase
 from ..backups.restoring import RestoreFailed
 from ..backups.taking import BackupFailed
 from ..common.clock import monotonic
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.file.copying import NoSpace
@@ -112,6 +113,7 @@ class Api:
             response = _plain(503, f"{explain(error)}\n")
             response["Retry-After"] = "1"
         except Exception as error:
+            raise_if_interruption(error)
             response = _plain(500, f"{explain(error)}\n")
         if isinstance(response, HttpResponse):  # else the server closes the connection after it
             response["Content-Length"] = str(sum(map(len, response)))

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from django.http import HttpRequest
 
+from ..common.interruptions import raise_if_interruption
 from .limits import MIB, MOST_BODY
 from .parsing import BadRequest
 
@@ -47,6 +48,7 @@ class Body:
             try:
                 part = self._source.read(size)
             except Exception as error:  # each server has its own exceptions for broken chunks
+                raise_if_interruption(error)
                 raise BadRequest("the body did not arrive whole, so nothing was done") from error
             if not part:
                 if self.length is not None and self._received < self.length:

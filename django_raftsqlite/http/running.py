@@ -10,6 +10,7 @@ from functools import partial
 from itertools import groupby
 
 from ..common.clock import monotonic
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
@@ -158,6 +159,7 @@ class RequestRunner:
         except (*OUTAGES, Ended):
             raise
         except Exception as error:
+            raise_if_interruption(error)
             self._returned = room
             # COMMIT finds a violated foreign key only after all statements have succeeded.
             return [*told[: len(units) - 1], StatementOutcome(error, 0.0, reads=False)]

@@ -20,6 +20,7 @@ from django.db import InterfaceError, connections
 from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
+from ..common.interruptions import raise_if_interruption
 from ..configuration import TEST
 from ..configuration.environment import MERGED
 from ..configuration.following import ENGINE
@@ -228,6 +229,7 @@ def _migrate(connection: Any, failures: list[str], output: _Progress) -> bool:
     try:
         call_command("migrate", database=connection.alias, run_syncdb=True, interactive=False, stdout=output)
     except Exception as error:
+        raise_if_interruption(error)
         frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
         migrations = [each.f_locals["migration"] for each in frames if each.f_code.co_name == "apply_migration"]
         what = f"{migrations[0]} ({file_of(migrations[0])})" if migrations else "`migrate`"

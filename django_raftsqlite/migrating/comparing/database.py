@@ -11,6 +11,7 @@ from django.db import OperationalError, router
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
+from ...common.interruptions import raise_if_interruption
 from .history import History
 from .tables import Comparison
 
@@ -50,6 +51,7 @@ class _Database:
             except OperationalError:
                 raise
             except Exception as error:  # a project's field or expression may fail in any way
+                raise_if_interruption(error)
                 yield Report(f"{table} was not compared with its model: {type(error).__name__}: {error}")
 
     def _of_model(self, model: Any, only_migrated: Collection[str]) -> Iterator[Report]:
