@@ -26,6 +26,8 @@ from ..verdict import Verdict
 
 FAR_SECONDS = 0.005
 """The shortest round trip that the status mentions."""
+NOTABLE_SHARE = 0.25
+"""The share of the time from which the overview also mentions the write locks of further databases."""
 
 
 def render_verdict(verdict: Verdict) -> str:
@@ -66,6 +68,7 @@ def render_overview(clusters: Mapping[str, NodeStatus], now: float) -> str:
         f"The {label}{f' of {alias}' if len(clusters) > 1 else ''} was {text}."
         for alias, status in clusters.items()
         for label, text in _write_lock(status)
+        if status is first or status["write_lock"]["waiting"] or status["write_lock"]["held"] >= NOTABLE_SHARE
     ]
     return "\n".join(
         [*table(rows), "", *_members(first), *placement, "", "For more: manage.py raft status --details"]
