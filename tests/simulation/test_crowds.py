@@ -6,6 +6,8 @@ from collections import Counter
 
 import pytest
 
+from django_raftsqlite.dbapi.cooperative import FIRST_PAUSE_SECONDS
+from django_raftsqlite.dbapi.waiting.gaps import BRIEF_SECONDS
 from django_raftsqlite.dbapi.waiting.rows import DRAIN_SECONDS
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
 from django_raftsqlite.management.text import render_overview
@@ -217,3 +219,20 @@ def test_a_request_steps_aside_for_its_equals_only_if_it_waits_rather_than_compu
         before = status(cluster)["version"]
         results(cluster, *crowd(cluster, 6, request))
         assert (status(cluster)["version"] - before > 6) == steps_aside
+
+
+def test_code_whose_last_transaction_was_brief_may_pause_longer_until_it_waits():
+    with scripted() as cluster:
+        pauses = []
+
+        def act(connection):
+            connection.read_committed = True
+            for idle in (0.0, 0.2, 0.0):
+                connection.execute("BEGIN")
+                connection.execute(FIRST).fetchall()
+                pauses.append(cluster.first.host._lease_queue.holder.timer.allowance.pause)
+                cluster.world.sleep(idle)
+                connection.commit()
+
+        cluster.do(cluster.first, act)
+        assert pauses == [FIRST_PAUSE_SECONDS, BRIEF_SECONDS, FIRST_PAUSE_SECONDS]
