@@ -106,6 +106,19 @@ def test_holders_that_return_again_and_again_do_not_starve_newcomers():
         assert not any(job.over for job in jobs)
 
 
+def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately():
+    with scripted() as cluster:
+        hold(cluster, cluster.third, FIRST, 5.0)  # so that each write to the table needs a turn
+        transactions = [
+            cluster.begin(cluster.second, atomic(cluster, SECOND, 0.1, mode="DEFERRED")) for _ in range(10)
+        ]
+        cluster.let_pass(0.05)
+        statements = [cluster.begin(cluster.second, alone(SECOND)) for _ in range(5)]
+        balances = sorted(balance for (balance,) in results(cluster, *statements))
+        assert balances == list(range(balances[0], balances[0] + 10, 2))
+        assert max(results(cluster, *transactions)) == [115]
+
+
 def test_a_writer_that_waits_longer_than_the_timeout_keeps_its_place_for_the_turn():
     with scripted(timeout=1.0) as cluster:
         cluster.begin(cluster.second, atomic(cluster, OTHER, 1.5, mode="IMMEDIATE"))

@@ -140,6 +140,7 @@ class LeaseQueue:
     """This node's queue of transactions that wait for the write lease, in order of arrival.
 
     A transaction that returns to its row locks goes first, since the others might only queue for its rows.
+    Autocommit writes alternate with the other newcomers, so that they do not wait behind a whole crowd.
 
     The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
     If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
@@ -174,6 +175,7 @@ class LeaseQueue:
         self._convoys = Convoys(holders)
         self._held_back: list[Turn] = []  # the turns that wait for the end of a convoy
         self._holder: Turn | None = None
+        self._autocommit_is_due = False
         self._claim: bytes | None = None
         self._index: int | None = None  # set exactly while the lease is held
         self._term = 0  # the term in which the lease was granted
@@ -426,14 +428,15 @@ class LeaseQueue:
         if self._index is not None and self._ends is not None and (not self._waiting or monotonic() >= self._ends):
             self._return()
         while self._index is not None and self._waiting and self._closes == inf:
-            turn = self._waiting[0]
+            place = self._next_place()
+            turn = self._waiting[place]
             turn.claim = self._claim or b""
             turn.began = monotonic()
             turn.timer.start()
             if turn.author.has_waited_for_row and len(self._waiting) - 1 <= FEW_WAITERS:
                 turn.timer.idle_longer()  # those few probably want the same row
             self._holder = turn
-            del self._waiting[0]
+            del self._waiting[place]
             try:
                 granted = turn.set(self._index)
             except BaseException:  # an interruption of this thread must not strand another
@@ -455,6 +458,14 @@ class LeaseQueue:
                 raise
         elif self._index is None and self._claim is not None and not self._waiting:
             self._return()
+
+    def _next_place(self) -> int:
+        if self._waiting[0].author.has_priority:
+            return 0
+        autocommits = (place for place, turn in enumerate(self._waiting) if turn.timer.allowance.autocommit)
+        place = next(autocommits, 0) if self._autocommit_is_due else 0
+        self._autocommit_is_due = not self._waiting[place].timer.allowance.autocommit
+        return place
 
     def _return(self) -> None:
         # Always release through the loop's call queue, even on the loop thread: a COMMIT may be waiting in that
