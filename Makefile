@@ -201,6 +201,10 @@ bench-real: $(INSTALLED)  ## Requests of Oscar, Wagtail and the admin: on one no
 	$(BIN)/python -m benchmarks.real $(if $(WHEEL),--wheel $(WHEEL))
 	$(BIN)/python -m benchmarks.site --real --round-trips 0.5 --seconds 6 --idle 0 $(if $(WHEEL),--wheel $(WHEEL))
 
+bench-endurance: $(INSTALLED)  ## Memory, files, threads and disk of three machines under raft serve, with real requests: MINUTES=60.
+	$(BIN)/python -m pip install --quiet -c constraints.txt -r benchmarks/real/requirements.txt
+	$(BIN)/python -m benchmarks.endurance --minutes $(or $(MINUTES),60)
+
 bench-orm: $(INSTALLED)  ## Single ORM calls on the same databases; then cache and notices, beside Redis.
 	$(BIN)/python -m benchmarks.orm
 	$(BIN)/python -m benchmarks.cache

@@ -23,7 +23,7 @@ from tests.support.ports import free_range
 
 from . import dqlite, real, visitors
 from .contenders import processor_seconds
-from .network import ENDS_WITH_PARENT, Network
+from .network import ENDS_WITH_PARENT, Loopback, Network
 from .postgresql import PostgresqlGroup
 
 POSTGRESQL = "PostgreSQL"
@@ -77,7 +77,7 @@ class Round:
 class Deployment:
     """The processes of one contender. Whoever makes one calls :meth:`close`, also when :meth:`start` has failed."""
 
-    def __init__(self, name: str, parent: Path, network: Network, *, is_real: bool = False) -> None:
+    def __init__(self, name: str, parent: Path, network: Network | Loopback, *, is_real: bool = False) -> None:
         self._is_real = is_real
         self.name = name
         self._network = network
@@ -106,7 +106,7 @@ class Deployment:
             databases = self._start_postgresql() if self._options is None else self._start_nodes(followers)
             self._fill(databases[0])
         for host in HOSTS:
-            self._spawn(host, databases[host], *GUNICORN, f"--bind=unix:{self._servers[host]}")
+            self._start_web_server(host, databases[host])
         wait_until("the shop answers", self._answers, 60)
         self._cookies = visitors.log_in(self._servers[0])
         for offset, alias in enumerate(() if self._options is None else databases[0]):
@@ -183,8 +183,17 @@ class Deployment:
             options = {"node": self._peers[host], "peers": self._peers, "tls": tls, "timeout": 30, "host": False}
             default = {**ours, "NAME": f"{own}.sqlite3", "OPTIONS": options | self._options}
             databases.append({"default": default, **more})
-            self._spawn(host, databases[host], "django", "raft", "node")
+            self._start_node(host, databases[host])
         return databases
+
+    def _start_node(self, host: int, databases: Databases) -> None:
+        self._spawn(host, databases, "django", "raft", "node")
+
+    def _start_web_server(self, host: int, databases: Databases) -> None:
+        self._spawn(host, databases, *self._gunicorn(host))
+
+    def _gunicorn(self, host: int) -> list[str]:
+        return [*GUNICORN, f"--bind=unix:{self._servers[host]}"]
 
     def _spawn(self, host: int, databases: Databases, *words: str) -> None:
         self._processes.append(self._start(host, databases, *words).pid)

@@ -14,6 +14,16 @@ from tests.process.namespaces import Namespaces, NotAllowed
 ENDS_WITH_PARENT = ("setpriv", "--pdeathsig", "TERM")
 
 
+class Loopback:
+    """Three hosts without namespaces or a delay."""
+
+    hosts = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+
+    def on(self, _number: int) -> list[str]:
+        """Return the words that run a command on a host."""
+        return []
+
+
 class Network(Namespaces):
     """Three namespaces whose packets pass through ``relay.c``. Raises NotAllowed without root or a C compiler."""
 

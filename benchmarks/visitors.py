@@ -62,7 +62,7 @@ def visit(
             try:
                 await _get(next(turns), view, cookie)
                 times[view].append(time.monotonic() - began)
-            except RequestFailed as error:
+            except (RequestFailed, ConnectionError) as error:
                 failures[str(error)] += 1
 
     async def everybody() -> None:

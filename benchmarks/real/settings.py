@@ -1,6 +1,7 @@
 """The small shop's settings, with the applications of Oscar and Wagtail."""
 
 import oscar
+from django.conf.global_settings import STORAGES
 from oscar.defaults import *  # noqa: F403
 
 from ..shop.settings import *  # noqa: F403
@@ -34,5 +35,6 @@ TEMPLATES = [
 HAYSTACK_CONNECTIONS = {"default": {"ENGINE": "haystack.backends.simple_backend.SimpleEngine"}}
 SITE_ID = 1
 STATIC_URL = "/static/"
+STORAGES = {**STORAGES, "backups": {**STORAGES["default"], "OPTIONS": {"location": "backups"}}}
 WAGTAIL_SITE_NAME = "Benchmark"
 WAGTAILADMIN_BASE_URL = "/"
