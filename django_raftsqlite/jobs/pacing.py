@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import struct
 import zlib
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from ..common.clock import monotonic
 from ..common.files import create
@@ -16,22 +17,34 @@ _SLOTS = 512
 
 
 def is_due(config: NodeConfig, work: str, seconds: float) -> bool:
-    """Return whether no process has begun ``work`` within ``seconds``. If so, note that the caller begins it now.
+    """Return whether the caller should begin ``work``. If so, it is not due again for ``seconds``.
 
-    The times stand in a file in the node's folder. Nothing is locked, so a frozen worker delays nobody. A race or an
-    unusable file only makes the work happen more often.
+    The times stand in a file in the node's folder. Nothing is locked, so a frozen worker delays nobody for longer. A
+    race or an unusable file only makes the work happen more often.
     """
-    path, offset = config.folder / "workers", zlib.crc32(work.encode()) % _SLOTS * _TIME.size
-    with suppress(OSError):
-        try:
-            descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW)
-        except FileNotFoundError:
-            descriptor = create(path, config.mode)
-        try:
-            (begun,) = _TIME.unpack(os.pread(descriptor, _TIME.size, offset).ljust(_TIME.size, b"\0"))
-            if 0 <= monotonic() - begun < seconds:
-                return False
-            os.pwrite(descriptor, _TIME.pack(monotonic()), offset)
-        finally:
-            os.close(descriptor)
+    with suppress(OSError), _slot(config, work) as (descriptor, offset):
+        (due,) = _TIME.unpack(os.pread(descriptor, _TIME.size, offset).ljust(_TIME.size, b"\0"))
+        now = monotonic()
+        if now < due <= now + seconds:  # a later time is from before a reboot
+            return False
+        os.pwrite(descriptor, _TIME.pack(now + seconds), offset)
     return True
+
+
+def make_due(config: NodeConfig, work: str, seconds: float) -> None:
+    """Let ``work`` be due in ``seconds``, which is sooner than :func:`is_due` has noted."""
+    with suppress(OSError), _slot(config, work) as (descriptor, offset):
+        os.pwrite(descriptor, _TIME.pack(monotonic() + seconds), offset)
+
+
+@contextmanager
+def _slot(config: NodeConfig, work: str) -> Iterator[tuple[int, int]]:
+    path = config.folder / "workers"
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW)
+    except FileNotFoundError:
+        descriptor = create(path, config.mode)
+    try:
+        yield descriptor, zlib.crc32(work.encode()) % _SLOTS * _TIME.size
+    finally:
+        os.close(descriptor)

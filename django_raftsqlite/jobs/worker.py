@@ -31,7 +31,7 @@ from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
 from .only import check_lease
-from .pacing import is_due
+from .pacing import is_due, make_due
 from .signals import WorkerSignals
 
 if TYPE_CHECKING:
@@ -226,6 +226,8 @@ class Worker:
             if self._stopped(POLL_SECONDS) or self._batch:
                 return
         self._resume(held)
+        if was_idle := not self._batch:
+            self._pause(node.config)
         while not self._stopped(0) and self._tasks_left != 0:
             close_old_connections()
             index = node.wait_for_entry(
@@ -236,6 +238,9 @@ class Worker:
             ):
                 self._requeue_orphans(name, held)
             task = self._claim(name, held)
+            if was_idle:
+                make_due(node.config, self._poll, PAUSE[0])
+            was_idle = task is None
             if task is not None:
                 if self._tasks_left is not None:
                     self._tasks_left -= 1
@@ -247,11 +252,14 @@ class Worker:
                 node.wait_for_entry(index, timeout=POLL_SECONDS)
                 self._pause(node.config)
 
+    @property
+    def _poll(self) -> str:
+        return repr((self._backend, sorted(self._queues), sorted(self._excluded)))
+
     def _pause(self, config: NodeConfig) -> None:
-        """Wait until this worker may poll. Otherwise all idle workers would try to claim each new task."""
+        """Wait until no other idle worker of the machine polls or claims, or all would try to claim each new task."""
         shortest, longest = PAUSE
-        poll = repr((self._backend, sorted(self._queues), sorted(self._excluded)))
-        while not self._stopped(random.uniform(shortest, longest)) and not is_due(config, poll, shortest):
+        while not self._stopped(random.uniform(shortest, longest)) and not is_due(config, self._poll, POLL_SECONDS):
             longest = min(longest * 1.5, LONGEST_PAUSE_SECONDS)
 
     def _ready(self) -> DBTaskResultQuerySet:

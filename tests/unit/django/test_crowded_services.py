@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from itertools import islice
 from statistics import mean
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from django.db import connection
@@ -169,10 +172,29 @@ def polls(folder, queues):
 
 @crowds
 def test_one_of_the_idle_workers_that_wake_together_polls_their_queues(size, tmp_path, monkeypatch):
-    for now in (100.0, 100.1, 5.0):  # the last is after a reboot
+    for now in (100.0, 101.0, 5.0):  # the last is after a reboot
         monkeypatch.setattr(pacing, "monotonic", lambda now=now: now)
         assert sum(polls(tmp_path, ["mail"]) for _ in range(size)) == 1
         assert polls(tmp_path, ["reports"])
+
+
+def test_no_idle_worker_polls_while_the_claim_of_another_is_under_way(tmp_path, monkeypatch):
+    config, clock, others_polled = SimpleNamespace(folder=tmp_path, mode=0o600), [100.0], []
+    monkeypatch.setattr(pacing, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(
+        worker, "gateway", lambda _: SimpleNamespace(config=config, wait_for_entry=lambda *_, **__: 0)
+    )
+
+    def let_another_try(*_):
+        clock[0] += 0.3
+        others_polled.append(polls(tmp_path, []))
+
+    first = Mock(_batch=False, _orphans_checked=math.inf, _lease=10, _backend="default", _queues=(), _excluded=())
+    first._stopped, first._claim = lambda _: bool(others_polled), let_another_try
+    first._poll, first._pause = worker.Worker._poll.fget(first), partial(worker.Worker._pause, first)
+    worker.Worker._work(first, "a worker", None, None)
+    let_another_try()
+    assert others_polled == [False, True]
 
 
 def test_workers_that_cannot_share_a_file_all_poll(tmp_path):
