@@ -18,6 +18,8 @@ STALL_SECONDS = 0.3
 """The time for which newcomers are held back while the queue does not shrink."""
 SECONDS_PER_WAITER = 0.1
 """The slowest average pace of a convoy. A slower queue has slow members, whom newcomers should pass."""
+FREE_ROW_FACTOR = 4
+"""How many times as long both may be while nobody holds the row. Then the machines are slow, not the members."""
 REST_SECONDS = 0.5
 """The time for which no newcomer is held back after a queue has proved too slow."""
 
@@ -26,7 +28,8 @@ REST_SECONDS = 0.5
 class _Convoy:
     lock: RowLock
     shortest: int
-    until: float
+    checked: float
+    seconds_left: float = STALL_SECONDS
 
 
 class Convoys:
@@ -48,7 +51,7 @@ class Convoys:
         holders, now = self._holders(), monotonic()
         if statement in self or now < self._rests_until or lock.key == WHOLE or any(holders.holding(lock)):
             return False
-        self._convoys[statement] = _Convoy(lock, holders.queue_length(lock) + 1, now + STALL_SECONDS)
+        self._convoys[statement] = _Convoy(lock, holders.queue_length(lock) + 1, now)
         return True
 
     def drop_ended(self) -> bool:
@@ -56,11 +59,12 @@ class Convoys:
         holders, now, before = self._holders(), monotonic(), len(self)
         for statement, convoy in list(self._convoys.items()):
             length = holders.queue_length(convoy.lock)
-            if (served := convoy.shortest - length) > 0:
-                convoy.shortest = length
-                convoy.until = min(convoy.until + served * SECONDS_PER_WAITER, now + STALL_SECONDS)
-            if now >= convoy.until:
+            factor = 1 if any(holders.holding(convoy.lock)) else FREE_ROW_FACTOR
+            gained = max(convoy.shortest - length, 0) * SECONDS_PER_WAITER - (now - convoy.checked) / factor
+            convoy.seconds_left = min(convoy.seconds_left + gained, STALL_SECONDS)
+            convoy.shortest, convoy.checked = min(convoy.shortest, length), now
+            if convoy.seconds_left <= 0:
                 self._rests_until = now + REST_SECONDS
-            if now >= convoy.until or not length:
+            if convoy.seconds_left <= 0 or not length:
                 del self._convoys[statement]
         return len(self) < before
