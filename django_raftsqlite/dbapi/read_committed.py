@@ -32,6 +32,7 @@ from .settling.frozen_locks import PartSegments
 from .settling.pace import Pace
 from .settling.parts import SettledPart
 from .transaction import State, savepoint_statement
+from .waiting.gaps import REQUEST_SECONDS
 from .waiting.rows import JOB_WORK
 
 CROWD = 8
@@ -59,7 +60,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
     _pinned_session: WriteSession | None = None  # the session whose turn ended with the locks published
     _records_all_rows = False  # whether even large statements lock their rows one by one
     _is_large = False  # whether a pause has frozen parts
-    _has_paused_busy = False  # whether the transaction has stepped aside between two statements
+    _paused_busy_after: float | None = None  # its own seconds when it last stepped aside between two statements
     _owes_release = False  # whether the published locks may include some that are no longer needed
     _settled_size = 0  # the size of the script after the last pause
 
@@ -121,7 +122,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         session = self.session
         if session is None or self.state is not State.HAS_TURN or not self._steps_aside_soon:
             return
-        is_awaited = self._pace.is_awaited
+        is_awaited, own_seconds = self._pace.is_awaited, self._own_seconds
         self._pace.stayed()
         try:
             if not self._doubt() and self._is_abridged():
@@ -134,7 +135,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._lose(error)
             raise
         if self.session is self._ended_session:
-            self._has_paused_busy = True
+            self._paused_busy_after = own_seconds
             if self._is_large and is_awaited:
                 self._pace.let_writers_finish(self._node)
 
@@ -160,14 +161,14 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _begin_statement(self) -> None:
         super()._begin_statement()
         limits = self.deadline.limits
-        may_be_job = not limits.outwaits and limits.patience and (self._work >= JOB_WORK or self._has_paused_busy)
-        if may_be_job and self._own_seconds > self._timeout:
+        may_be_job = self._work >= JOB_WORK or self._paused_busy_after is not None
+        if may_be_job and limits.patience and not limits.outwaits and self._own_seconds > self._timeout:
             self.deadline.limits = limits._replace(outwaits=True)
 
     def _author(self) -> Author:
         author = super()._author()
-        has_priority = author.has_priority and not (self._is_large or self._has_paused_busy)
-        return author._replace(needs_committed=self._is_large, has_priority=has_priority)
+        is_job = self._is_large or (self._paused_busy_after or 0.0) > REQUEST_SECONDS
+        return author._replace(needs_committed=self._is_large, has_priority=author.has_priority and not is_job)
 
     def _timed(self, statement: Statement, *, movable: bool) -> Result:
         began = monotonic()
