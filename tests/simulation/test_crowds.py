@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 
 from django_raftsqlite.dbapi.cooperative import FIRST_PAUSE_SECONDS
+from django_raftsqlite.dbapi.settling.pace import Pace
 from django_raftsqlite.dbapi.waiting.gaps import BRIEF_SECONDS
 from django_raftsqlite.dbapi.waiting.rows import DRAIN_SECONDS
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
@@ -96,6 +97,21 @@ def test_a_holder_returns_before_newcomers():
         for _ in range(20):
             cluster.begin(cluster.second, atomic(cluster, OTHER, 0.1, mode="DEFERRED"))
         assert cluster.end(holder).seconds < 0.8
+
+
+def test_a_request_that_has_stepped_aside_while_busy_also_returns_before_newcomers():
+    with scripted() as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Pace, "is_due", property(lambda pace: pace.is_awaited))  # as on a slow machine
+        results(cluster, *crowd(cluster, 3, alone(OTHER)))
+        newcomer = atomic(cluster, OTHER, 0.1, mode="DEFERRED")
+        cluster.begin(cluster.second, newcomer, shares=True)
+        cluster.let_pass(0.03)
+        holder = cluster.begin(cluster.second, atomic(cluster, FIRST, SECOND), shares=True)
+        cluster.let_pass(0.03)
+        for _ in range(20):
+            cluster.begin(cluster.second, newcomer, shares=True)
+        cluster.wait(lambda: cluster.first.row_locks, 1.0, "it has stepped aside")
+        assert cluster.end(holder).seconds < 0.5
 
 
 def test_holders_that_return_again_and_again_do_not_starve_newcomers():
