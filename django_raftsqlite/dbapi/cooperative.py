@@ -111,9 +111,10 @@ class CooperativeTransaction(Transaction):
         self._patient = patient
         self._must_stay = must_stay
         self._thread = "", ""
-        self._gaps = Gaps({}, "", "")
+        self._gaps = Gaps({}, "", "", is_measured=False)
         self._local_reads = LocalReads(node.readers)
-        self._reads_locally_until = -inf
+        self._answered = -inf  # when the host last answered a statement, if local reads may follow
+        self._was_awaited = False  # by that answer
         self._has_read_locally = False  # since the last call to the host
         self._first_turn = -inf  # on the clock of _own_seconds
         self._locks = PublishedLocks(node, self._id)
@@ -197,12 +198,10 @@ class CooperativeTransaction(Transaction):
         self._begin_statement()
         if options["writes"]:
             self._local_reads.note_write(sql)
-        self._reads_locally_until, self._has_read_locally = -inf, False
+        self._answered, self._has_read_locally = -inf, False
         try:
             result = super().execute(sql, parameters, **options)
-            # The host takes local reads for idleness, so they end before it would ask the transaction to step aside.
-            unseen = min(self._allowance_for_host().pause / 2 if result.awaited else inf, UNSEEN_SECONDS)
-            self._reads_locally_until = monotonic() + unseen
+            self._answered, self._was_awaited = monotonic(), result.awaited
             return result
         finally:
             if self._row_wait.count:
@@ -210,7 +209,11 @@ class CooperativeTransaction(Transaction):
             self._gaps.begin()
 
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
-        if self.session is None or self.state is not State.HAS_TURN or monotonic() >= self._reads_locally_until:
+        if self.session is None or self.state is not State.HAS_TURN:
+            return None
+        # The host takes local reads for idleness, so they end before it would ask the transaction to step aside.
+        unseen = min(self._allowance_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
+        if monotonic() >= self._answered + unseen:
             return None
         self._gaps.end(self._readers.called)
         statement = Statement(sql, parameters, *self._moment())
@@ -273,7 +276,7 @@ class CooperativeTransaction(Transaction):
     # ---- a pause
 
     def _step_aside_if_idle(self) -> None:
-        self._reads_locally_until = -inf  # the next statement shows the host that the transaction is busy
+        self._answered = -inf  # the next statement shows the host that the transaction is busy
         if self._readers.lock.acquire(blocking=False):
             try:
                 if not self._has_read_locally or self._gaps.present >= min(self._allowance.pause, UNSEEN_SECONDS):

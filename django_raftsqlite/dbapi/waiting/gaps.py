@@ -30,7 +30,10 @@ class Gaps:
     All threads share ``brief``, where a race only loses one observation.
     """
 
-    def __init__(self, brief: dict[tuple[str, str], BriefCode], caller: str, statement: str) -> None:
+    def __init__(
+        self, brief: dict[tuple[str, str], BriefCode], caller: str, statement: str, *, is_measured: bool = True
+    ) -> None:
+        self._is_measured = is_measured  # which takes two system calls for each statement
         self._brief = brief
         self._code = caller, statement[:_NAMED_LENGTH]
         self._known = brief.get(self._code)
@@ -60,11 +63,11 @@ class Gaps:
 
     def begin(self) -> None:
         """Record the end of a statement."""
-        self._began, self._processor_began = monotonic(), thread_time()
+        self._began, self._processor_began = monotonic(), thread_time() if self._is_measured else 0.0
 
     def end(self, called: float) -> None:
         """Record the beginning of a statement. It was ``called`` earlier if it had to wait for a pause."""
-        if (gap := called - self._began) > 0:
+        if self._is_measured and (gap := called - self._began) > 0:
             computed = min(max(thread_time() - self._processor_began, 0.0), gap)  # the thread may be another
             self._computed += computed
             self._idled += min(gap - computed, LONGEST_GAP_SECONDS)
@@ -72,6 +75,8 @@ class Gaps:
 
     def conclude(self, seconds: float) -> None:
         """Learn from a transaction that has got from its turn to COMMIT in so many seconds of its own."""
+        if not self._is_measured:
+            return
         known = self._brief.get(self._code)
         if seconds < REQUEST_SECONDS and self._idled < max(BRIEF_SECONDS, IDLE_FACTOR * self._computed):
             if len(self._brief) >= _REMEMBERED:
