@@ -123,7 +123,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("contenders", nargs="*", metavar="CONTENDER", help=f"of: {', '.join(CONTENDERS)}")
     parser.add_argument("--views", default=",".join(VIEWS), help="the requests (%(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="of each view (5)")
-    parser.add_argument("--requests", type=int, default=10, help="of each contender in each round (10)")
+    parser.add_argument("--requests", type=int, default=20, help="of each contender in each round (20)")
     parser.add_argument("--wheel", type=Path, help="each of ours also with this release, as in tests/fixtures")
     parser.add_argument("--keep", type=Path, help="a folder that keeps the filled databases, and cProfile's files")
     options = parser.parse_args()
