@@ -124,14 +124,13 @@ def test_holders_that_return_again_and_again_do_not_starve_newcomers():
 
 def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately():
     with scripted() as cluster:
+        results(cluster, *crowd(cluster, 3, alone(OTHER)))
         hold(cluster, cluster.third, FIRST, 5.0)  # so that each write to the table needs a turn
-        transactions = [
-            cluster.begin(cluster.second, atomic(cluster, SECOND, 0.1, mode="DEFERRED")) for _ in range(10)
-        ]
+        slow = atomic(cluster, SECOND, 0.1, mode="DEFERRED")
+        transactions = [cluster.begin(cluster.second, slow, shares=True) for _ in range(10)]
         cluster.let_pass(0.05)
-        statements = [cluster.begin(cluster.second, alone(SECOND)) for _ in range(5)]
-        balances = sorted(balance for (balance,) in results(cluster, *statements))
-        assert balances == list(range(balances[0], balances[0] + 10, 2))
+        statements = [cluster.begin(cluster.second, alone(SECOND), shares=True) for _ in range(5)]
+        assert sorted(results(cluster, *statements)) == [[103], [105], [107], [109], [111]]
         assert max(results(cluster, *transactions)) == [115]
 
 

@@ -186,7 +186,7 @@ def test_no_idle_worker_polls_while_the_claim_of_another_is_under_way(tmp_path, 
     )
 
     def let_another_try(*_):
-        clock[0] += 0.3
+        clock[0] += 0.1
         others_polled.append(polls(tmp_path, []))
 
     first = Mock(_batch=False, _orphans_checked=math.inf, _lease=10, _backend="default", _queues=(), _excluded=())
