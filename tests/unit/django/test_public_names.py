@@ -214,7 +214,7 @@ HTTP_ROUTES = """
 CHECKS = """
     E001 E002 E003 E004 E005 E006 E007 E008 E009 E010 E011 E012 E013 E014 E020 E030 E033 E034
     W001 W002 W003 W004 W005 W006 W007 W008 W009 W010 W011 W012 W013 W014 W015 W016 W017 W018 W019
-    W030 W040 W050 W051 W052 W053 W054 W057 W060 W061 W062 W063 W064 W065 W066
+    W030 W040 W050 W051 W052 W053 W054 W057 W060 W061 W062 W063 W064 W065 W066 W067 W068 I067
 """
 
 EVENTS = """
@@ -406,7 +406,7 @@ def test_the_documented_routes_of_the_http_api_take_their_methods() -> None:
 
 
 def test_the_documented_checks_can_be_silenced_by_their_ids() -> None:
-    assert set(CHECKS.split()) <= set(re.findall(r"\b[EW]0\d\d\b", source()))
+    assert set(CHECKS.split()) <= set(re.findall(r"\b[EWI]0\d\d\b", source()))
     assert "raftsqlite." in source()
 
 
