@@ -130,6 +130,7 @@ def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately(
         transactions = [cluster.begin(cluster.second, slow, shares=True) for _ in range(10)]
         cluster.let_pass(0.05)
         statements = [cluster.begin(cluster.second, alone(SECOND), shares=True) for _ in range(5)]
+        # They are first sent to the leader, and join the node's queue during the second transaction.
         assert sorted(results(cluster, *statements)) == [[103], [105], [107], [109], [111]]
         assert max(results(cluster, *transactions)) == [115]
 
