@@ -65,7 +65,7 @@ def is_json(field: Any) -> bool:
 def is_array(field: Any) -> bool:
     """Return whether a field stores arrays."""
     module = sys.modules.get("django.contrib.postgres.fields.array")
-    return module is not None and isinstance(field, Field) and isinstance(column_field(field), module.ArrayField)
+    return module is not None and isinstance(column_field(field), module.ArrayField)
 
 
 def is_container(field: Any) -> bool:
@@ -75,7 +75,7 @@ def is_container(field: Any) -> bool:
 
 def element_field(field: Any) -> Any:
     """Return the field of an array's innermost elements, or the field itself if it is no array."""
-    field = column_field(field) if isinstance(field, Field) else field
+    field = column_field(field)
     return element_field(field.base_field) if is_array(field) else field
 
 

@@ -67,8 +67,11 @@ SIMPLE_FIELDS: Final[dict[type, Type]] = {
 
 
 def column_field(field: Any) -> Any:
-    """Return the field that defines a column's type: the target of a foreign key, or a generated field's output."""
-    while type(field) not in SIMPLE_FIELDS:
+    """Return the field that defines a column's type: the target of a foreign key, or a generated field's output.
+
+    Anything else is returned as it is. The ``output_field`` of a column may be a reverse relation, which is no field.
+    """
+    while type(field) not in SIMPLE_FIELDS and isinstance(field, models.Field):
         if isinstance(field, models.ForeignKey):
             field = field.target_field
         elif field.generated:
