@@ -151,7 +151,9 @@ def samples(databases: Any) -> Any:
 @pytest.mark.parametrize("name", [name.removeprefix("pg2_") for name in everyday.FUNCTIONS])
 def test_a_func_gives_postgresqls_answer(databases: Any, samples: Any, name: str) -> None:
     calls, answered = Calls(choose_seed()), 0
-    for _ in range(CALLS):
+    for number in range(10 * CALLS):
+        if number >= CALLS and answered >= 2:  # most calls of some functions give NULL
+            break
         call, row = calls.call(name), samples.filter(pk=calls.random.randrange(25))
         print(call, row.query.where)
         answer = databases.same(lambda call=call, row=row: row.all().values_list(call, flat=True).get())
