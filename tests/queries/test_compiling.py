@@ -11,6 +11,7 @@ import pytest
 from django.db.models import Case, F, Func, Q, Sum, Value, When
 from django.db.models.functions import Coalesce, Concat, Greatest, Round
 from django.db.utils import ConnectionHandler
+from django.utils.connection import ConnectionProxy
 
 from tests.support import setups
 
@@ -53,6 +54,14 @@ def test_each_further_level_adds_the_same_number_of_calls(connection: Any, name:
 
     _imports, small, middle, large = map(calls, (2, 12, 24, 36))
     assert large - middle <= 1.05 * (middle - small)
+
+
+@pytest.mark.parametrize("name", NESTINGS)
+def test_a_compiler_accepts_the_proxy_that_django_db_exports(connection: Any, name: str) -> None:
+    column, nest = NESTINGS[name]
+    query = Item.objects.filter(name__gt="a").values(x=nest(F(column))).order_by("x", "name").query
+    proxy = ConnectionProxy({"default": connection}, "default")
+    assert query.get_compiler(connection=proxy).as_sql() == query.get_compiler(connection=connection).as_sql()
 
 
 def test_a_changed_node_gets_its_new_type(connection: Any) -> None:

@@ -31,8 +31,8 @@ def memoized(function: Callable[..., _T]) -> Callable[..., _T]:
     def recall(node: Any, *others: Any) -> _T:
         if (known := memo.get()) is None:
             return with_memo(function, node, *others)
-        if (key := (function, id(node), others)) not in known:
-            known[key] = function(node, *others), node  # the node is kept, so that its id is not used again
+        if (key := (function, id(node), *map(id, others))) not in known:
+            known[key] = function(node, *others), node, others  # they are kept, so that no id is used again
         found: _T = known[key][0]
         return found
 
