@@ -71,10 +71,10 @@ def column_field(field: Any) -> Any:
 
     Anything else is returned as it is. The ``output_field`` of a column may be a reverse relation, which is no field.
     """
-    while type(field) not in SIMPLE_FIELDS and isinstance(field, models.Field):
+    while type(field) not in SIMPLE_FIELDS:
         if isinstance(field, models.ForeignKey):
             field = field.target_field
-        elif field.generated:
+        elif getattr(field, "generated", False):
             field = field.output_field
         else:
             break
