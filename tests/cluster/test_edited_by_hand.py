@@ -54,7 +54,7 @@ def start(config: NodeConfig) -> Iterator[Open]:
 
 def by_hand(path: Path, sql: str) -> None:
     """What the sqlite3 program does, or DB Browser."""
-    code = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1], timeout=10); c.execute(sys.argv[2]); c.commit()"
+    code = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=10).executescript(sys.argv[2])"
     subprocess.run([sys.executable, "-c", code, str(path), sql], check=True, timeout=30)
 
 
@@ -86,6 +86,57 @@ def test_a_row_that_is_edited_while_the_node_runs_is_taken_over(
     assert "this node continues with this file" in caplog.text and node.status()["role"] == "leader"
     node.close()
     assert read(start(), ALL) == seen
+
+
+SLOW_DISK = """
+import apsw, sys, time
+
+class File(apsw.VFSFile):
+    def xSync(self, flags):
+        time.sleep(0.3)
+        super().xSync(flags)
+
+    def xTruncate(self, size):
+        print("the checkpoint has written its pages", flush=True)
+        super().xTruncate(size)
+
+class Disk(apsw.VFS):
+    def xOpen(self, name, flags):
+        return File("", name, flags)
+
+disk = Disk("slow", "")
+connection = apsw.Connection(sys.argv[1], vfs="slow")
+connection.set_busy_timeout(10_000)
+connection.execute("INSERT INTO t VALUES ('by hand'); PRAGMA wal_checkpoint").fetchall()
+"""
+
+
+def test_an_edit_is_taken_over_in_the_middle_of_its_checkpoint(config: NodeConfig, start: Open) -> None:
+    node = start()
+    write(node, "CREATE TABLE t(x)")
+    with subprocess.Popen([sys.executable, "-c", SLOW_DISK, config.name], stdout=subprocess.PIPE) as other:
+        other.stdout.readline()
+        write(node, "INSERT INTO t VALUES ('ours')")
+        assert other.wait(30) == 0
+    stays(node, [("by hand",), ("ours",)])
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "INSERT INTO t VALUES (1); PRAGMA wal_checkpoint; INSERT INTO t VALUES (2)",
+        "INSERT INTO t VALUES (1), (2); PRAGMA wal_checkpoint(TRUNCATE)",
+        "INSERT INTO t VALUES (1); CREATE TABLE big AS SELECT zeroblob(5e6); INSERT INTO t VALUES (2)",
+    ],
+    ids=["restarted", "truncated", "an import"],
+)
+def test_an_edit_is_taken_over_after_its_wal_has_begun_again(config: NodeConfig, start: Open, script: str) -> None:
+    node = start()
+    write(node, "CREATE TABLE t(x)")
+    by_hand(config.name, script)
+    stays(node, [(1,), (2,)])
+    node.close()
+    assert read(start(), ALL) == [(1,), (2,), ("since",)]
 
 
 def test_a_transaction_that_saw_what_was_edited_since_is_a_conflict(config: NodeConfig, start: Open) -> None:

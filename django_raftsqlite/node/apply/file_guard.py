@@ -102,6 +102,8 @@ class FileGuard:
         the edited content and continues.
         """
         if isinstance(error, ForeignWrite):
+            if error.replaced and self._host.alone() and self._file.watch.await_checkpoint():
+                error = ForeignWrite(str(error), edited=True)
             if error.edited and self._host.alone() and self._adopt(str(error)):
                 return
             if error.replaced:

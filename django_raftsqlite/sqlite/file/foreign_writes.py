@@ -3,16 +3,43 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import apsw
 
+from ...common.clock import monotonic
 from ..determinism.connections import Connection
 from ..errors import ForeignWrite
-from .wal import was_restarted
+from .wal import read_salt, was_restarted
+
+CHECKPOINT_WAIT_SECONDS = 2.0
+POLL_SECONDS = 0.02
+MAX_RESTARTS = 100
+"""The most restarts of the WAL between two checks. A salt that differs by more was drawn at random."""
+
+
+class WalPosition(NamedTuple):
+    """The WAL's first salt, its number of frames, and the number of those that have been checkpointed."""
+
+    salt: int | None
+    frames: int
+    written_back: int
+
+    def shows_checkpoint(self, since: WalPosition) -> bool:
+        """Return whether only a checkpoint can have brought the WAL from ``since`` to this position."""
+        if self.written_back > 0:
+            return (self.salt, self.written_back) != (since.salt, since.written_back)
+        if since.salt is None:
+            return False
+        if self.salt is None:
+            return self.frames == 0  # it was truncated
+        # Each restart needs a complete checkpoint, and the first of those may have come before ``since``.
+        due = 1 if since.frames == since.written_back else 0
+        return due < (self.salt - since.salt) % 2**32 <= MAX_RESTARTS
 
 
 class Watch:
@@ -29,8 +56,8 @@ class Watch:
         self._wal = Path(connection.filename_wal)
         self.wal_bytes = 0
         self._data_version = self._read_data_version()
+        self._position = self._read_position()
         self._files = self._identify_files()
-        self._written_back = self._count_written_back()
 
     def reset(self) -> None:
         """Take the present files and `data_version` as the baseline for detecting other programs' writes."""
@@ -40,9 +67,8 @@ class Watch:
     def note(self) -> None:
         """Record the state of the files, so that this node's checkpoint is not mistaken for a foreign write."""
         with suppress(OSError):  # the next check reports the problem
-            before, self._files = self._files, self._identify_files()
-            if before[0] != self._files[0]:
-                self._written_back = self._count_written_back()
+            self._position = self._read_position()  # first, so that a checkpoint that ends meanwhile still shows
+            self._files = self._identify_files()
 
     def excuse(self, only_own_commits: Callable[[], bool]) -> None:
         """After a failed write, take the present ``data_version`` as the baseline if ``only_own_commits()`` is true.
@@ -78,14 +104,27 @@ class Watch:
         except OSError as error:
             raise ForeignWrite(f"{error.filename} is gone") from error
         if current != self._files:
-            database, wal = (before[:3] == now[:3] for before, now in zip(self._files, current, strict=True))
+            database, wal = self._are_same_files(current)
             if not database or not wal:
                 raise ForeignWrite(
                     f"{self._path} or its -wal file was replaced after this node opened it", replaced=not database
                 )
-            # If SQLite's count of checkpointed frames has changed, another program committed and checkpointed.
-            edited = self._count_written_back() not in (0, self._written_back)
+            edited = self._was_checkpointed()
             raise ForeignWrite(f"something else wrote to {self._path}", edited=edited, replaced=not edited)
+        self._follow_restart()
+
+    def await_checkpoint(self) -> bool:
+        """Return whether a main file that seems overwritten turns out to be written by another program's checkpoint.
+
+        SQLite counts the checkpointed frames only at the end, so this waits for up to CHECKPOINT_WAIT_SECONDS.
+        """
+        deadline = monotonic() + CHECKPOINT_WAIT_SECONDS
+        with suppress(OSError):
+            while all(self._are_same_files(self._identify_files())) and monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+                if self._was_checkpointed():
+                    return True
+        return False
 
     def check_data_version(self, *, thorough: bool = True) -> None:
         """Raise ForeignWrite if another connection has committed through SQLite.
@@ -119,9 +158,29 @@ class Watch:
         version: Any = self._connection.execute("PRAGMA data_version").fetchall()[0][0]
         return int(version)
 
-    def _count_written_back(self) -> int:
-        """Return the number of WAL frames that have been checkpointed."""
-        return self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)[1]
+    def _read_position(self) -> WalPosition | None:
+        try:
+            return WalPosition(
+                read_salt(self._wal), *self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+            )
+        except (OSError, apsw.Error):
+            return None
+
+    def _follow_restart(self) -> None:
+        """Renew the position of a WAL that was empty or fully checkpointed, since a write gives it another salt."""
+        before = self._position
+        if before is not None and before.frames == before.written_back:
+            now = self._read_position()
+            if now is not None and not now.shows_checkpoint(before):
+                self._position = now
+
+    def _was_checkpointed(self) -> bool:
+        """Return whether another program has certainly run a checkpoint since :meth:`note`."""
+        now = self._read_position()
+        return now is not None and self._position is not None and now.shows_checkpoint(self._position)
+
+    def _are_same_files(self, current: tuple[tuple[int, ...], ...]) -> list[bool]:
+        return [before[:3] == now[:3] for before, now in zip(self._files, current, strict=True)]
 
     def _identify_files(self) -> tuple[tuple[int, ...], ...]:
         # The files are examined by name and never opened, since closing a descriptor would drop this process's SQLite

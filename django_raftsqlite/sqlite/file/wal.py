@@ -56,6 +56,13 @@ def was_restarted(path: Path) -> bool:
     return True
 
 
+def read_salt(path: Path) -> int | None:
+    """Return the WAL's first salt, which each restart raises by one, or None if the file is empty. Raises OSError."""
+    with path.open("rb", buffering=0) as file:
+        header = file.read(_HEADER_BYTES)
+    return int.from_bytes(_HEADER.unpack_from(header)[1][:4], "big") if len(header) == _HEADER_BYTES else None
+
+
 def sync(path: Path) -> None:
     """Sync the WAL and the folder, so that no earlier commit can be lost. Raises OSError.
 
