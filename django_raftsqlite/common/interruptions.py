@@ -16,7 +16,6 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import wraps
 from operator import attrgetter
 from traceback import walk_tb
@@ -27,7 +26,12 @@ _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 _OURS = "django_raftsqlite."
 _CORE = tuple(f"{_OURS}{layer}." for layer in ("dbapi", "node", "raft", "sqlite", "common"))
-_cleanups: ContextVar[list[Callable[[], object]] | None] = ContextVar("raftsqlite_cleanups", default=None)
+_cleanups: dict[int, list[Callable[[], object]]] = {}
+"""The cleanups of the running methods, by ``threading.get_ident()``, which under gevent names the greenlet.
+
+Each thread uses only its own entry. This is no ContextVar, because finalizers roll back, and setting one in a
+finalizer can crash Python 3.11 (https://github.com/python/cpython/issues/148891).
+"""
 
 
 class Condition(threading.Condition):
@@ -53,7 +57,7 @@ def raise_if_interruption(error: BaseException) -> None:
 
 def on_interruption(cleanup: Callable[[], object]) -> None:
     """Call ``cleanup`` if the running :func:`interruptible` method is interrupted. It must be safe to repeat."""
-    if (cleanups := _cleanups.get()) is not None:
+    if (cleanups := _cleanups.get(threading.get_ident())) is not None:
         cleanups.append(cleanup)
 
 
@@ -65,17 +69,21 @@ def interruptible(method: _Method) -> _Method:
 
     @wraps(method)
     def guarded(self: Any, *arguments: Any) -> Any:
-        outer = _cleanups.get()
+        thread = threading.get_ident()
+        outer = _cleanups.get(thread)
         cleanups: list[Callable[[], object]] = []
         try:
-            _cleanups.set(cleanups)
+            _cleanups[thread] = cleanups
             return method(self, *arguments)
         except BaseException as error:
             if (interruption := _interruption_in(error)) is None:
                 raise
             clear_frames(error)
         finally:
-            _cleanups.set(outer)
+            if outer is None:
+                _cleanups.pop(thread, None)
+            else:
+                _cleanups[thread] = outer
         while cleanups:
             cleanups.pop()()
         self._recover(interruption)

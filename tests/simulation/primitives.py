@@ -213,7 +213,8 @@ class _Threading:
         return _Thread(self._world, **arguments)
 
     def get_ident(self) -> int:
-        return self._world.ticket()[0].ident
+        task = self._world.task
+        return real_threading.get_ident() if task is None else task.ident  # finalizers also run between tasks
 
     def __getattr__(self, name: str) -> Any:
         return getattr(real_threading, name)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import gc
 import math
 import os
 import signal
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -322,6 +325,26 @@ def test_a_generator_that_is_dropped_half_read_keeps_no_snapshot(elsewhere: Any)
         del rows
         Event.objects.all().delete()
     assert Event.objects.count() == 0
+
+
+@pytest.mark.parametrize("within", [nullcontext, transaction.atomic])
+def test_collecting_what_a_thread_has_left_sets_no_context_variable(within: Any) -> None:
+    """Python 3.11 may collect in the middle of ContextVar.set(), and a second set() then crashes the process."""
+
+    def leave_open() -> None:
+        within().__enter__()
+        Event.objects.bulk_create(Event(text="left") for _ in range(3))
+        connection.rows = Event.objects.iterator(chunk_size=1)
+        next(connection.rows)
+        drivers.append(weakref.ref(connection.connection))
+
+    drivers: list[Any] = []
+    thread, context = threading.Thread(target=leave_open), contextvars.Context()
+    thread.start()
+    context.run(thread.join, TIMEOUT_SECONDS)
+    context.run(gc.collect)
+    assert drivers[0]() is None
+    assert dict(context) == {}
 
 
 def test_a_thread_that_ends_within_a_transaction_leaves_nothing_locked(elsewhere: Any) -> None:
