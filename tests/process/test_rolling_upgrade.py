@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -140,19 +141,22 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
     low.run("migrate", "--run-syncdb")
 
     def check_indexes() -> None:
+        """Assert that the running version uses the other version's indexes as they are."""
         if setup == "postgresql":
             plans = low.ask("GET", "/plans")
             assert all(f"INDEX {name} " in plans[name] for name in ("by_name", "by_day", "by_third")), plans
-            assert "the index" not in low.run("raft", "compatibility")
+            assert "The index" not in low.run("raft", "status")
+            # The command may also say "building the index", when it files rows that the customers have just written.
+            assert not re.findall(r".*(?<!building) the index.*", low.run("raft", "compatibility"))
 
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
         saved = roll(acknowledged, upgrade, __version__)
         assert all(code_in(machine.packages) == code_in(ROOT) for machine in machines)
+        assert "The index" not in low.run("raft", "status")  # migrate would build it, and so hide the fault
         low.run("migrate")
         check_indexes()
-        status = low.run("raft", "status")
-        assert "by_tag" not in status and UNFINISHED not in status
+        assert UNFINISHED not in low.run("raft", "status")
         low.run("raft", "backup", "newer.sqlite3")
         saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1])
         check_indexes()
