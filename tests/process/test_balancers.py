@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import csv
 import hashlib
 import http.client
 import os
@@ -12,9 +13,10 @@ import subprocess
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from io import BufferedRWPair
 from pathlib import Path
 from typing import Any
 
@@ -103,7 +105,9 @@ class Member:
 class Site:
     """Three members, and the only member of another site, behind a balancer, which listens on ``port``."""
 
-    def __init__(self, members: list[Member], blog: Member, port: int) -> None:
+    def __init__(self, members: list[Member], blog: Member, port: int, admin: Path | None) -> None:
+        self.admin = admin
+        """HAProxy's admin socket, or None for nginx."""
         self.blog = blog
         self.members = members
         self.port = port
@@ -124,6 +128,33 @@ class Site:
     def served(self, method: str) -> list[int]:
         """How many requests each member was sent."""
         return [member.served[method] for member in self.members]
+
+    @contextmanager
+    def websocket(self) -> Iterator[BufferedRWPair]:
+        """A visitor's WebSocket, after the handshake."""
+        with (
+            socket.create_connection(("127.0.0.1", self.port), timeout=20) as visitor,
+            visitor.makefile("rwb") as stream,
+        ):
+            visitor.sendall(
+                b"GET /chat/ HTTP/1.1\r\nHost: shop.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+                b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: " + KEY + b"\r\n\r\n"
+            )
+            assert stream.readline().startswith(b"HTTP/1.1 101")
+            while stream.readline().strip():
+                pass
+            yield stream
+
+    def has_noticed(self, failed: int) -> bool:
+        """Whether the health checks keep writes from so many members. nginx has no checks to wait for."""
+        if self.admin is None:
+            return True
+        with socket.socket(socket.AF_UNIX) as admin, admin.makefile() as table:
+            admin.settimeout(20)
+            admin.connect(str(self.admin))
+            admin.sendall(b"show stat members 2 -1\n")  # only the backend's own row
+            (backend,) = csv.DictReader(table)
+        return int(backend["act"]) <= len(self.members) - failed
 
 
 def command_of(program: str, folder: Path, here: Callable[[str], str]) -> list[str]:
@@ -166,7 +197,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     balancer = subprocess.Popen(
         command_of(program, tmp_path, here), env={**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
     )
-    site = Site(members[:3], members[3], port)
+    site = Site(members[:3], members[3], port, tmp_path / "admin.sock" if program == "haproxy" else None)
     try:
         wait_until("the balancer answers", lambda: balancer.poll() is None and _answers(site))
         yield site
@@ -213,8 +244,43 @@ def test_what_may_have_been_carried_out_is_not_repeated(site: Site) -> None:
     assert sum(site.served("POST")) == 1
 
 
-def test_a_read_that_was_not_answered_is_asked_of_another_member(site: Site) -> None:
-    site.members[0].state = site.members[1].state = "dies"
+@pytest.fixture
+def busy(site: Site) -> Iterator[Member]:
+    """A member with an open connection, so that the balancer prefers the other two."""
+    before = site.served("GET")
+    with site.websocket():
+        (member,) = (each for each, count in zip(site.members, before, strict=True) if each.served["GET"] > count)
+        yield member
+
+
+@pytest.mark.parametrize("fault", ["dies", "suspect"])
+@pytest.mark.parametrize("others", ["sound", "no leader"])
+def test_a_read_that_was_not_answered_is_asked_of_another_member(
+    site: Site, busy: Member, others: str, fault: str
+) -> None:
+    for member in site.members:
+        member.state = others
+    if others == "no leader":
+        wait_until("no member takes writes", lambda: site.has_noticed(3))
+    next(member for member in site.members if member is not busy).state = fault
+    assert site.asked(12) == {200: 12}
+
+
+def test_if_two_members_fail_at_once_reads_fail_at_most_until_a_health_check_notices(
+    site: Site, busy: Member
+) -> None:
+    """HAProxy's retry avoids only the server that was asked last, so it can alternate between the two."""
+    for member in site.members:
+        if member is not busy:
+            member.state = "dies"
+
+    def read() -> bool:
+        noticed, before = site.has_noticed(1), sum(site.served("GET"))
+        if (status := site.ask()) != 200:
+            assert (status, noticed, sum(site.served("GET")) - before) == (502, False, 3)
+        return noticed
+
+    wait_until("a health check notices", read, timeout=10, every=0.1)
     assert site.asked(6) == {200: 6}
 
 
@@ -256,16 +322,7 @@ def test_an_upload_above_the_limit_of_its_site_reaches_no_member(site: Site) -> 
 
 
 def test_websockets_pass(site: Site) -> None:
-    with (
-        socket.create_connection(("127.0.0.1", site.port), timeout=20) as visitor,
-        visitor.makefile("rb") as answers,
-    ):
-        visitor.sendall(
-            b"GET /chat/ HTTP/1.1\r\nHost: shop.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-            b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: " + KEY + b"\r\n\r\n"
-        )
-        assert answers.readline().startswith(b"HTTP/1.1 101")
-        while answers.readline() != b"\r\n":
-            pass
-        visitor.sendall(b"hello\n")
-        assert answers.readline() == b"hello\n"
+    with site.websocket() as stream:
+        stream.write(b"hello\n")
+        stream.flush()
+        assert stream.readline() == b"hello\n"
