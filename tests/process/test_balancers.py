@@ -193,7 +193,10 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
         text = text.replace("bind :80", f"bind 127.0.0.1:{port}").replace("listen 80", f"listen 127.0.0.1:{port}")
         return text.replace("fail_timeout=5s", "fail_timeout=1s")
 
-    members = [Member(each) for each in ports]
+    members = []
+    for each in ports:
+        members.append(Member(each))
+        request.addfinalizer(members[-1].stop)
     balancer = subprocess.Popen(
         command_of(program, tmp_path, here), env={**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
     )
@@ -204,8 +207,6 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     finally:
         balancer.terminate()
         balancer.wait(20)
-        for member in members:
-            member.stop()
 
 
 def _answers(site: Site) -> bool:
