@@ -31,3 +31,9 @@ def make_replica(tmp_path: Path) -> Iterator[Callable[..., Replica]]:
 @pytest.fixture
 def replica(make_replica: Callable[..., Replica]) -> Replica:
     return make_replica()
+
+
+@pytest.fixture
+def long_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A pause of the process does not interrupt a batch. For tests that have no applier to repeat its entries."""
+    monkeypatch.setattr("django_raftsqlite.sqlite.replay.machine.MAX_BATCH_SECONDS", 60)

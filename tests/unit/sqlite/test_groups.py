@@ -64,6 +64,7 @@ def step(machine: StateMachine, data: bytes) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.usefixtures("long_batches")
 def test_any_grouping_of_any_log_gives_the_same(make_replica: Callable[..., Replica], seed: int) -> None:
     chance = random.Random(seed)
     single, grouped, log, shared = make_replica(TABLE), make_replica(TABLE), random_log(chance), 0
@@ -85,6 +86,7 @@ def test_any_grouping_of_any_log_gives_the_same(make_replica: Callable[..., Repl
     assert shared > 10
 
 
+@pytest.mark.usefixtures("long_batches")
 def test_a_fault_undoes_the_whole_group_and_its_requests_are_executed_later(
     make_replica: Callable[..., Replica],
 ) -> None:
@@ -98,12 +100,14 @@ def test_a_fault_undoes_the_whole_group_and_its_requests_are_executed_later(
     assert replica.rows("SELECT a FROM t") == [(1,)]
 
 
+@pytest.mark.usefixtures("long_batches")
 def test_a_database_with_a_search_index_applies_each_entry_alone(make_replica: Callable[..., Replica]) -> None:
     replica = make_replica("CREATE VIRTUAL TABLE ft USING fts5(x)")
     with pytest.raises(NotBatchable), replica.machine.batch():
         step(replica.machine, encoded(replica.next("INSERT INTO ft VALUES ('word')")))
 
 
+@pytest.mark.usefixtures("long_batches")
 def test_a_largest_rowid_that_was_undone_with_its_group_is_forgotten(make_replica: Callable[..., Replica]) -> None:
     replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY)")
     log = [encoded(replica.next(("INSERT INTO t VALUES (?)", [rowid]))) for rowid in (None, 2**63 - 1, 7)]

@@ -57,6 +57,7 @@ class TestOrphans:
         assert library.rows("SELECT * FROM author") == [(7,)]
 
     @pytest.mark.parametrize("grouped", [False, True])
+    @pytest.mark.usefixtures("long_batches")
     def test_the_next_transaction_cannot_make_up_the_difference(self, library: Replica, grouped: bool) -> None:
         """Nodes put different entries into one SQLite transaction, so they would keep different rows."""
         mend, violate = library.next(*MEND), library.next(TWO_ORPHANS)
