@@ -171,7 +171,8 @@ class CommandRunner:
             )
             if self.stopped:
                 guard.send_signal(signal.SIGTERM)
-            status = guard.wait()
+            while (status := guard.poll()) is None:
+                time.sleep(POLL_SECONDS)  # wait() would run no handler for a signal that reaches another thread
         finally:
             with self._mutex:
                 self._pipe = None

@@ -81,6 +81,21 @@ def test_a_signal_is_passed_on_to_the_command(run: Run, name: str) -> None:
     assert run("only", "beat", "--", "sh", "-c", script)[0] == 5
 
 
+def test_a_signal_that_reaches_another_thread_is_passed_on_too(run: Run, tmp_path: Path) -> None:
+    started = tmp_path / "started"
+
+    def receive() -> None:
+        eventually(started.exists, "the command runs")
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+    thread = threading.Thread(target=receive)
+    thread.start()
+    script = f"trap 'exit 5' TERM; touch {started}; for each in $(seq 200); do sleep 0.1; done"
+    status, _ = run("only", "beat", "--", "sh", "-c", script)
+    thread.join()
+    assert status == 5
+
+
 def test_a_command_runs_once_in_a_period(nightly: Callable[..., tuple[int, str]]) -> None:
     assert nightly(4)[0] == 1
     count, said = nightly(verbosity=2)
