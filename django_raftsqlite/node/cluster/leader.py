@@ -270,11 +270,14 @@ class Leader:
         # A leader that was suspended may have been deposed meanwhile, and must not grant the new leader's lease.
         grants = grants and self.sequencer.lease_is_next and self._raft.has_quorum_contact
         while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
-            message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
-            self._raft.awaited_by(lease.source)
-            if not self._leader_client.answer(lease.source, message):
-                self.sequencer.release(lease.id)
+            self._send_grant(lease)
         self._recall_lease()
+
+    def _send_grant(self, lease: Lease) -> None:
+        message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
+        self._raft.awaited_by(lease.source)
+        if not self._leader_client.answer(lease.source, message):
+            self.sequencer.release(lease.id)
 
     def _may_enter(self, write: Write) -> bool:
         if write.item.kind is not ItemKind.PROTOCOL or self._confirm_protocol():
@@ -359,6 +362,13 @@ class Leader:
         claim = Lease(
             message["lease"], peer, message["who"], message["nowait"], held=message.get("held"), claimed=monotonic()
         )
+        if (holder := self.sequencer.holder) is not None and holder.id == claim.id:
+            # The holder has missed heartbeats, and has forgotten the grant and the notices about waiting requests.
+            if self._raft.has_quorum_contact:
+                holder.notified = holder.spare = holder.urged = False
+                self._send_grant(holder)
+            else:
+                self.sequencer.release(holder.id)  # it is queued again, until this leader may grant
         refusal = self.sequencer.request_lease(claim)
         if refusal is not None:
             self._refuse(refusal)

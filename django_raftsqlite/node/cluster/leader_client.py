@@ -144,6 +144,7 @@ class LeaderClient:
         health.on_refusal = self._refuse_pending
         self._openings: list[PendingItem] = []
         self._claim: LeaseClaim | None = None
+        self._unreleased: list[bytes] = []  # claims that have ended here, but that the leader may still have
         self._waiting_barriers: list[Callable[[int | None], None]] = []
         self._flying_barriers: list[Callable[[int | None], None]] = []
         self._barrier_sent = 0.0
@@ -221,8 +222,15 @@ class LeaderClient:
     def release(self, claim: bytes) -> None:
         """Release the lease, or withdraw the claim. This is harmless if the claim no longer exists."""
         if self._claim is not None and self._claim.id == claim:
-            self._claim = None
-        self._to_leader({"type": "node.release", "lease": claim})
+            self._end_claim()
+        if self._to_leader({"type": "node.release", "lease": claim}) and claim in self._unreleased:
+            self._unreleased.remove(claim)
+
+    def _end_claim(self) -> None:
+        """Forget the claim, but note that its release is due. A leader that is lost for a moment keeps the claim."""
+        claim, self._claim = self._claim, None
+        if claim is not None and (claim.sent_to is not None or claim.held is not None):
+            self._unreleased.append(claim.id)
 
     def defer(self, claim: bytes, index: int) -> None:
         """Let other nodes use the lease until this node has applied ``index``, and then send the claim again."""
@@ -279,15 +287,16 @@ class LeaderClient:
         """Refuse the waiting callers, because this node has become "failed", "stopped", "suspect" or "stuck"."""
         if self._read_lease.end():
             self._to_leader({"type": RETURN})
-        if why in {"suspect", "stuck"} and self._claim is not None:
-            self._to_leader({"type": "node.release", "lease": self._claim.id})
+        claim = self._claim
+        if why in {"suspect", "stuck"} and claim is not None:
+            self.release(claim.id)
         for attempt in self._requests.open():
             if why != "stuck" or not attempt.sent:
                 self._requests.refuse(attempt, RequestRefused(why, reason))
         for opening in self._openings:
             opening.set(RequestRefused(why, reason))
         self._openings.clear()
-        claim, self._claim = self._claim, None
+        self._claim = None
         if claim is not None:
             self._lease.refused(claim.id, why, reason)
         if why == "failed":
@@ -310,8 +319,10 @@ class LeaderClient:
         if moved or session or (view.established and not before.established):
             self._session += 1
             if self._claim is not None and not self._lease.unsure():
-                self._claim = None
+                self._end_claim()
             self._resend()
+            for claim in tuple(self._unreleased):
+                self._host.release_lease(claim)  # through the host, so that it overtakes no COMMIT
             self._to_leader({"type": "node.told"})
         early, self._early = self._early, []
         for peer, message in early:

@@ -660,6 +660,23 @@ def test_a_leader_that_may_have_been_deposed_grants_nothing() -> None:
     assert turn.decided
 
 
+def test_a_leader_that_may_have_been_deposed_repeats_no_grant() -> None:
+    cluster = Cluster()
+    cluster.elect("n1")
+    first, second = cluster.take("n2", "first"), cluster.take("n2", "second")
+    cluster.deliver()
+    cluster.ports["n1"].has_quorum_contact = False
+    for leader in (None, "n1"):
+        cluster.cores["n2"].on_view(replace(cluster.view_of("n2"), leader=leader))
+    cluster.turns["n2"].finish(first)
+    cluster.deliver()
+    assert first.decided and not second.decided
+    cluster.ports["n1"].has_quorum_contact = True
+    cluster.cores["n1"].tick()
+    cluster.deliver()
+    assert second.decided
+
+
 def test_a_leader_does_not_wait_long_for_a_member_that_says_nothing() -> None:
     cluster = Cluster()
     cluster.elect("n1", told=False)
