@@ -365,7 +365,7 @@ class Leader:
         if (holder := self.sequencer.holder) is not None and holder.id == claim.id:
             # The holder has missed heartbeats, and has forgotten the grant and the notices about waiting requests.
             if self._raft.has_quorum_contact:
-                holder.notified = holder.spare = holder.urged = False
+                holder.reset_notices()
                 self._send_grant(holder)
             else:
                 self.sequencer.release(holder.id)  # it is queued again, until this leader may grant

@@ -87,6 +87,10 @@ class Lease:
         """
         return max(self.granted + RUN_SECONDS - now, 0.0) if self.notified else inf
 
+    def reset_notices(self) -> None:
+        """Have the holder told again about waiting requests, because it has forgotten them with its grant."""
+        self.notified = self.spare = self.urged = False
+
 
 @dataclass(slots=True)
 class Refusal:
@@ -187,7 +191,7 @@ class Sequencer:
         The holder's node sends the claim again after catching up.
         """
         if self.holder is not None and self.holder.id == lease:
-            self.holder.notified = self.holder.spare = self.holder.urged = False
+            self.holder.reset_notices()
             self._behind.append(self.holder)
             self.holder = None
 
