@@ -9,7 +9,7 @@ cluster begins at version 1. A constant that only guards a message between membe
 that message can connect.
 """
 
-OLDEST, NEWEST = 1, 8
+OLDEST, NEWEST = 1, 9
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2
@@ -94,3 +94,5 @@ EVERYDAY_FUNCTIONS_SINCE = 8
 """Writes and the schema may call PostgreSQL's everyday functions, such as `split_part`, and `pg2_jsonb_set`."""
 LOCK_SEGMENTS_SINCE = 8
 """A record of row locks may name segments that hold further locks, and say how much work its transaction has done."""
+
+# Version 9
