@@ -135,7 +135,7 @@ class Recorder:
             self.feed(digest)
             return SeenChanges(ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
         by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
-        return None if by_row is None else SeenChanges(ChangeFormat.BY_ROW, by_row)
+        return None if by_row is None or _may_list_undone(session) else SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
         """Return a hash of the changed rows that ignores their order, which rolled-back changes can affect.
@@ -207,6 +207,23 @@ class Recorder:
         if self._limit is not None:
             self._limit = None
             self._connection.set_progress_handler(None, id=Recorder)
+
+
+def _may_list_undone(session: apsw.Session) -> bool:
+    """Return whether a session may list a row whose change was undone, and which replay would not list.
+
+    If a row is older than a REAL column, SQLite records the default 0.0 as 0, and later takes that for a change.
+    Replay does list such a row if a write left its values as they were, so the hash cannot simply omit it.
+    """
+    rows: Any = apsw.Changeset.iter(session.changeset())
+    updates = (zip(row.old, row.new, strict=True) for row in rows if row.op == "UPDATE")
+    return any(
+        all(
+            new is apsw.no_change or (type(old) is int and type(new) is float and float(old) == new)
+            for old, new in row
+        )
+        for row in updates
+    )
 
 
 def new_digest(previous: bytes) -> hashlib.blake2b:

@@ -94,6 +94,30 @@ def test_what_was_undone_makes_no_difference(author: Author, program: tuple[str,
     assert author.way is ChangeFormat.BY_ROW
 
 
+@pytest.mark.parametrize("kind", ["real", "double precision", "integer", "decimal", "text", "blob"])
+def test_an_undone_change_of_a_row_that_is_older_than_a_column_is_harmless(author: Author, kind: str) -> None:
+    defaults = ["0", "0.0", "-0.0", "0.5", "1e18", "9007199254740993", "'1'", "''", "x'31'", "TRUE", "NULL"]
+    for number, default in enumerate(defaults):
+        author.replica.done(f"ALTER TABLE t ADD c{number} {kind} DEFAULT {default}")
+        kept = (f"UPDATE t SET a = a WHERE id = {number + 2}", "UPDATE t SET a = a + 1 WHERE id = 1")
+        for undone in ("UPDATE t SET a = 5", "DELETE FROM t", "REPLACE INTO t(id) VALUES (20)"):
+            assert author.run("SAVEPOINT s", undone, "ROLLBACK TO s", *kept, sent=kept).status is Status.DONE
+    assert author.replica.rows("SELECT sum(a) FROM t") == [(3 * len(defaults),)]
+
+
+def test_real_changes_of_rows_that_are_older_than_a_column_are_still_compared(author: Author) -> None:
+    author.replica.done("ALTER TABLE t ADD c real DEFAULT 0.0")
+    saw, sent = "UPDATE t SET a = 1 WHERE id = 3", "UPDATE t SET a = 1 WHERE id = 4"
+    assert author.run("SAVEPOINT s", saw, "ROLLBACK TO s", saw, sent=(sent,)).status is Status.REPLAY_DIFFERS
+
+
+def test_an_undone_change_of_the_spelling_of_a_key_is_harmless(author: Author) -> None:
+    author.replica.done("CREATE TABLE tag(name text PRIMARY KEY COLLATE NOCASE)")
+    author.replica.done("INSERT INTO tag VALUES ('sale')")
+    undone = ("SAVEPOINT s", "UPDATE tag SET name = 'Sale'", "ROLLBACK TO s")
+    assert author.run(*undone, *PROGRAMS[0], sent=PROGRAMS[0]).status is Status.DONE
+
+
 @pytest.mark.parametrize("undone", [(), ("SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s")])
 @pytest.mark.parametrize(
     ("saw", "sent"),
