@@ -87,7 +87,7 @@ class Assessment:
             try:
                 yield from check(app_configs=None, databases=[DEFAULT_DB_ALIAS])
             except Exception as error:  # a module may query its tables when a check imports it
-                raise_if_interruption(error)
+                raise_if_interruption(error, foreign=True)
                 what = f"A system check failed on the empty temporary database: {type(error).__name__}: {error}"
                 self.unseen.append(Finding("", 0, what))
 

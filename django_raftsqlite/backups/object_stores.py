@@ -76,7 +76,7 @@ class Store:
                 if (bucket := _bucket(self.storage)) and bucket == _bucket(storages[alias]):
                     return True
             except Exception as error:  # a fault in another storage must not stop a backup
-                raise_if_interruption(error)
+                raise_if_interruption(error, foreign=True)
         return False
 
     def _key(self, path: str) -> str:

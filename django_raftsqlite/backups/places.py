@@ -44,7 +44,7 @@ def _place_errors(what: str) -> Iterator[None]:
     except PlaceError:
         raise
     except Exception as error:
-        raise_if_interruption(error)
+        raise_if_interruption(error, foreign=True)
         line = str(error).partition("\n")[0]
         raise PlaceError(f"{what}: {line or type(error).__name__}") from error
 

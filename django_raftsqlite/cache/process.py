@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -15,6 +15,7 @@ from typing import NamedTuple
 import apsw
 from django.db import connections
 
+from ..common.interruptions import is_done
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
@@ -380,12 +381,7 @@ class ProcessCache:
         self._report(why)
 
     def _await(self, answers: futures.Future[list[Answer]]) -> bool:
-        def done(seconds: float) -> bool:
-            with suppress(TimeoutError, futures.CancelledError):
-                answers.exception(seconds)
-            return answers.done()
-
-        return done(0.0) or self._outage.wait(done, self.store.timeout)
+        return answers.done() or self._outage.wait(partial(is_done, answers), self.store.timeout)
 
     def _enqueue(self, changes: Mapping[Key, Change], statements: Sequence[Asked]) -> Sent | None:
         """Queue a write, or return None if there is no room."""

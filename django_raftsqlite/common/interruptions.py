@@ -1,11 +1,12 @@
 """Interruptions: exceptions that come from outside the running code, such as Ctrl-C or a task's time limit.
 
 A signal handler can raise any class. CPython runs it when a function begins, a loop repeats or a call into C returns,
-even within a ``finally`` or one of SQLite's callbacks. So code on a caller's thread keeps three rules:
+even within a ``finally`` or one of SQLite's callbacks. So code on a caller's thread keeps four rules:
 
 1. An ``except`` that would drop the exception, or take it for an answer, first calls :func:`raise_if_interruption`.
 2. Before it takes or gives back what others wait for, it passes the cleanup to :func:`on_interruption`.
 3. It takes a lock by ``with``, and uses this module's :class:`Condition`.
+4. A wait that ends at its own deadline raises :class:`InternalTimeoutError`, never a plain TimeoutError.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import wraps
 from operator import attrgetter
@@ -34,6 +36,10 @@ finalizer can crash Python 3.11 (https://github.com/python/cpython/issues/148891
 """
 
 
+class InternalTimeoutError(TimeoutError):
+    """One of this package's waits has reached its deadline. Any other TimeoutError is the caller's time limit."""
+
+
 class Condition(threading.Condition):
     """A condition whose ``with`` runs no Python code, in which an interruption would leave the lock held."""
 
@@ -41,17 +47,26 @@ class Condition(threading.Condition):
     __exit__ = property(attrgetter("_lock.__exit__"))
 
 
+def is_done(future: Future[Any], timeout: float) -> bool:
+    """Wait until a future is finished or cancelled, and return whether it is. Its own waits raise TimeoutError."""
+    with future._condition:  # futures.wait() misses a cancellation, and a callback would drop an interruption
+        return future._condition.wait_for(future.done, timeout)
+
+
 def is_interruption(error: BaseException) -> bool:
     """Return whether ``error`` is an interruption, or has replaced one.
 
-    That is an exception from a signal handler, or one that is no Exception, like gevent's Timeout.
+    That is a caller's time limit, an exception from a signal handler, or one that is no Exception.
     """
     return _interruption_in(error) is not None
 
 
-def raise_if_interruption(error: BaseException) -> None:
-    """Raise the interruption, if ``error`` is one or has replaced one."""
-    if (interruption := _interruption_in(error)) is not None:
+def raise_if_interruption(error: BaseException, *, foreign: bool = False) -> None:
+    """Raise the interruption, if ``error`` is one or has replaced one.
+
+    Pass ``foreign`` after a call of code that has timeouts of its own, such as a storage's.
+    """
+    if (interruption := _interruption_in(error, foreign)) is not None:
         raise interruption
 
 
@@ -102,13 +117,19 @@ def clear_frames(error: BaseException) -> None:
                     _ = frame.f_locals  # before Python 3.13, a copy of the variables stays until the next access
 
 
-def _interruption_in(error: BaseException) -> BaseException | None:
+def _interruption_in(error: BaseException, foreign: bool = False) -> BaseException | None:
     for each in _chain(error):
         if not isinstance(each, Exception | GeneratorExit):
             return each
         if any(_is_handler(frame) for frame, _ in walk_tb(each.__traceback__)):
             return each
-    return None
+    if isinstance(error, InternalTimeoutError) or getattr(error, "errno", None):  # the system's errors have a number
+        return None
+    if isinstance(error, TimeoutError):
+        return None if foreign else error
+    # A Timeout of gevent or eventlet throws any class that it was given, where the greenlet has switched away.
+    switches = (frame for frame, _ in walk_tb(error.__traceback__) if frame.f_code.co_name.endswith("switch"))
+    return error if any(_module(frame).startswith(("gevent.", "eventlet.")) for frame in switches) else None
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:
@@ -129,12 +150,11 @@ def _is_handler(frame: FrameType) -> bool:
         return False
     variables = frame.f_locals
     for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_rest]:
-        if name not in variables:  # as after `del signum, frame`
-            return any(getattr(signal.getsignal(each), "__code__", None) is code for each in signal.valid_signals())
-        value = variables[name]
+        value = variables.get(name)
         if any(each is frame.f_back for each in (value[-1:] if type(value) is tuple else [value])):
             return True
-    return False
+    # The handler may have deleted or reassigned its arguments.
+    return any(getattr(signal.getsignal(each), "__code__", None) is code for each in range(1, signal.NSIG))
 
 
 def _module(frame: FrameType) -> str:

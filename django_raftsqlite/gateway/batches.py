@@ -17,7 +17,7 @@ from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol
 
 from ..common.clock import monotonic
-from ..common.interruptions import Condition, raise_if_interruption
+from ..common.interruptions import Condition, is_done, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi import reading
 from ..dbapi.connection import Connection
@@ -188,13 +188,11 @@ class Sender:
         """
         seconds = self._timeout if timeout is None else timeout
         answers = self.send(statements, atomic=atomic, timeout=seconds, fences=fences)
-        try:
-            return answers.result(seconds + GRACE_SECONDS)
-        except TimeoutError as error:
-            raise_if_interruption(error)
-            if answers.cancel():
-                raise _too_late() from None
-            raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed") from None
+        if is_done(answers, seconds + GRACE_SECONDS):
+            return answers.result()
+        if answers.cancel():
+            raise _too_late()
+        raise CommitOutcomeUnknown("no answer in time: the write may or may not have been committed")
 
     def flush(self, timeout: float | None = None) -> bool:
         """Wait until all queued batches have finished. Return False if that takes more than ``timeout`` seconds."""

@@ -23,7 +23,7 @@ from django.http.response import HttpResponseBase
 from ..backups.restoring import RestoreFailed
 from ..backups.taking import BackupFailed
 from ..common.clock import monotonic
-from ..common.interruptions import raise_if_interruption
+from ..common.interruptions import InternalTimeoutError, raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.file.copying import NoSpace
@@ -219,7 +219,7 @@ class Api:
         try:
             runner = self._runner(asking, body)
             runner.queue(runner.units(asked))
-        except TimeoutError:
+        except InternalTimeoutError:
             return _plain(408, "queue wait timeout\n")
         except Refused as error:
             return _json({"results": [], "error": str(error)})

@@ -48,7 +48,7 @@ class Body:
             try:
                 part = self._source.read(size)
             except Exception as error:  # each server has its own exceptions for broken chunks
-                raise_if_interruption(error)
+                raise_if_interruption(error, foreign=True)
                 raise BadRequest("the body did not arrive whole, so nothing was done") from error
             if not part:
                 if self.length is not None and self._received < self.length:

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import groupby
 
 from ..common.clock import monotonic
-from ..common.interruptions import raise_if_interruption
+from ..common.interruptions import InternalTimeoutError, is_done, raise_if_interruption
 from ..exceptions import CommitOutcomeUnknown, WriteAborted
 from ..gateway import Connection, Gateway, Result
 from ..gateway import Ended as EndedByNode
@@ -185,11 +185,11 @@ class RequestRunner:
     def queue(self, units: Sequence[Unit]) -> None:
         """Queue writes, and wait for them only if the client asks to. Their SQL errors are not reported.
 
-        Raises TimeoutError, Refused, and Unavailable if the queue is full.
+        Raises InternalTimeoutError, Refused, and Unavailable if the queue is full.
         """
         if not units:
             if self._options.wait and not self._node.batches.flush(self._timeout):
-                raise TimeoutError
+                raise InternalTimeoutError
             return
         refusals = list(self._checked(units, together=True))
         refused = next((each for each in refusals if each and not isinstance(each, OverLimit)), None)
@@ -214,7 +214,9 @@ class RequestRunner:
         )
         if not self._options.wait:
             answers.add_done_callback(self._count_if_dropped)
-        elif why := _why_dropped(answers.result(self._timeout)):
+        elif not is_done(answers, self._timeout):
+            raise InternalTimeoutError
+        elif why := _why_dropped(answers.result()):
             advice = "send them again only if unique keys prevent duplicates"
             raise Refused(logged(f"not all statements were written, and some may still be: {advice}", why))
 

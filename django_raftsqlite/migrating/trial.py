@@ -229,7 +229,7 @@ def _migrate(connection: Any, failures: list[str], output: _Progress) -> bool:
     try:
         call_command("migrate", database=connection.alias, run_syncdb=True, interactive=False, stdout=output)
     except Exception as error:
-        raise_if_interruption(error)
+        raise_if_interruption(error, foreign=True)
         frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
         migrations = [each.f_locals["migration"] for each in frames if each.f_code.co_name == "apply_migration"]
         what = f"{migrations[0]} ({file_of(migrations[0])})" if migrations else "`migrate`"

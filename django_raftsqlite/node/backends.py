@@ -254,7 +254,7 @@ class Backends:
             time.sleep(RETRY_SECONDS)
 
     def _attach(self) -> AttachedNode:
-        attached = AttachedNode(self.config, wire.connect(self.config.folder, CONNECT_TIMEOUT_SECONDS))
+        attached = AttachedNode(self.config, wire.connect(self.config.folder))
         try:
             if self._may_host():
                 attached.watch(self._succeed)

@@ -46,7 +46,7 @@ def attach_node(config: NodeConfig) -> AttachedNode | None:
     if this process may not use the node's files, or the host has no connection to spare.
     """
     try:
-        return AttachedNode(config, wire.connect(config.folder, config.timeout), visitor=True)
+        return AttachedNode(config, wire.connect(config.folder), visitor=True)
     except PermissionError as error:
         closed = find_closed(config.name)
         if closed is None:

@@ -102,7 +102,7 @@ def convert_error(exc: BaseException) -> StatementError:
 
     MemoryError and interruptions are not results of the statement, and are raised again.
     """
-    raise_if_interruption(exc)
+    raise_if_interruption(exc, foreign=True)  # a function may time out in the host, where no caller's limit is
     return replayed_error(exc)
 
 

@@ -120,7 +120,7 @@ def test_a_host_at_its_limit_of_memory_refuses_processes_instead_of_hanging(tmp_
         limits = resource.getrlimit(resource.RLIMIT_AS)
         resource.prlimit(host.pid, resource.RLIMIT_AS, (1, limits[1]))
         with pytest.raises(HostLost, match=r"threads or memory|has ended"):  # even the explanation needs memory
-            AttachedNode(config, wire.connect(config.folder, config.timeout))
+            AttachedNode(config, wire.connect(config.folder))
         resource.prlimit(host.pid, resource.RLIMIT_AS, limits)
         write(stack.enter_context(attached(config)), "CREATE TABLE t (x)", timeout=60.0)
 

@@ -74,7 +74,8 @@ def main(folder: str) -> int:
         site = sites[kind] = sites.get(kind) or new_site(*kind)
         phase = random.choice(options.phases)
         if options.gevent:
-            points: Points = GeventTimeout(0.02 * random.random() ** 2)
+            thrown = random.choice([None, TimeoutError(), SoftTimeLimit(), OSError()])
+            points: Points = GeventTimeout(0.02 * random.random() ** 2, thrown)
         elif passed := rehearsal(kind, phase):
             target, count = random.choice(passed)
             points = Points(target, random.randint(1, count), random.choice(CLASSES)())

@@ -49,13 +49,14 @@ class Points:
 
 
 class GeventTimeout(Points):
-    """Interrupts the wait in which this greenlet is after some seconds."""
+    """Interrupts the wait in which this greenlet is after some seconds, by ``error`` or by the Timeout itself."""
 
-    def __init__(self, seconds: float) -> None:
-        super().__init__(error=sys.modules["gevent"].Timeout(seconds))
+    def __init__(self, seconds: float, error: BaseException | None) -> None:
+        self._timeout = sys.modules["gevent"].Timeout(seconds, error)
+        super().__init__(error=error or self._timeout)
 
     def run(self, work: Callable[[], object]) -> None:
-        with self.error:
+        with self._timeout:
             try:
                 work()
             finally:

@@ -178,7 +178,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
                 put(module, "Condition", threads.threading.Condition)
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
-        put(interruptions, "_interruption_in", lambda _: None)  # a killed process unwinds, but must not clean up
+        put(interruptions, "_interruption_in", lambda *_: None)  # a killed process unwinds, but must not clean up
         put(gaps, "thread_time", float)  # Simulated code computes in no time.
         for each in (holders, leases, lease_page, calls, process):
             put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())

@@ -87,7 +87,7 @@ def test_a_socket_with_a_long_path_is_reached_and_leaves_no_link_behind(
     with ExitStack() as stack:
         stop, stopper = map(stack.enter_context, wire.pair())
         listener = stack.enter_context(wire.listen(folder, 0o660))
-        client = stack.enter_context(wire.connect(folder, 10.0))
+        client = stack.enter_context(wire.connect(folder))
         accepted = stack.enter_context(wire.accept(listener, stop))
         wire.send(client, ["ping"])
         assert wire.receive(accepted) == ["ping"]

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ... import __version__
 from ...common.clock import monotonic
-from ...common.interruptions import is_interruption, on_interruption, raise_if_interruption
+from ...common.interruptions import InternalTimeoutError, is_interruption, on_interruption, raise_if_interruption
 from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, start_thread
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
@@ -189,7 +189,7 @@ class AttachedNode:
             with contextlib.suppress(wire.Closed):  # A busy host answers and closes without reading.
                 wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
             answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT_SECONDS)
-        except (wire.Closed, TimeoutError) as error:
+        except (wire.Closed, InternalTimeoutError) as error:
             sock.close()
             raise self._gone(error) from error
         except BaseException:
@@ -221,7 +221,7 @@ class AttachedNode:
             answer = wire.receive_begun(sock, monotonic() + wire.SEND_TIMEOUT_SECONDS)
         except BaseException as error:
             sock.close()  # A late reply must not be matched with another request.
-            if not isinstance(error, wire.Closed | TimeoutError):
+            if not isinstance(error, wire.Closed | InternalTimeoutError):
                 raise
             raise self._gone(error) from error
         self._heard = monotonic()
@@ -237,7 +237,7 @@ class AttachedNode:
 
         The wait has no limit while the host answers pings, because a statement on scratch may take any time. The host
         counts as hung if a ping is unanswered after both CONNECT_TIMEOUT_SECONDS and the request's ``timeout`` (None:
-        the configured one). Raises HostLost, wire.Closed or TimeoutError if the host has ended or hangs.
+        the configured one). Raises HostLost, wire.Closed or InternalTimeoutError if the host has ended or hangs.
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
@@ -261,20 +261,20 @@ class AttachedNode:
             self._return_socket(other)
 
     def _gone(self, error: Exception) -> HostLost:
-        raise_if_interruption(error)
         self.lost = True
         process = f" (process {self.host_pid})" if self.host_pid else ""
-        problem = "does not answer" if isinstance(error, TimeoutError) else "has ended"
+        problem = "does not answer" if isinstance(error, InternalTimeoutError) else "has ended"
         return HostLost(f"the process that hosts the node{process} {problem}")
 
     def _connect(self) -> socket.socket:
         try:
-            sock = wire.connect(self.config.folder, CONNECT_TIMEOUT_SECONDS)
+            sock = wire.connect(self.config.folder)
             self._hello(sock)
         except wire.HostBusy:
             time.sleep(PAUSE_SECONDS)  # Callers try again at once.
             raise
         except OSError as error:
+            raise_if_interruption(error)
             if not is_shortage(error):
                 raise self._gone(error) from error
             time.sleep(PAUSE_SECONDS)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import __version__
 from ...common.clock import monotonic
+from ...common.interruptions import InternalTimeoutError
 from ...common.shortages import is_reserved, log_shortage, outlives_shortages, start_thread
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
@@ -186,7 +187,7 @@ class _Connection:
             if self._hello():
                 while True:
                     self._answer(wire.receive(self._socket))
-        except (wire.Closed, TimeoutError):
+        except (wire.Closed, InternalTimeoutError):
             pass
         except Exception:
             logger.exception("an attached process (%s) was disconnected", self.pid or "before it identified itself")

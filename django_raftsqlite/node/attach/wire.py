@@ -20,7 +20,7 @@ from typing import Any
 
 from ... import exceptions
 from ...common.clock import monotonic
-from ...common.interruptions import raise_if_interruption
+from ...common.interruptions import InternalTimeoutError, raise_if_interruption
 from ...sqlite.entry import (
     Footprint,
     ItemKind,
@@ -119,7 +119,7 @@ def accept(listener: socket.socket, stop: socket.socket) -> socket.socket | None
 
     ``stop`` is needed because shutting the listener down does not end the wait on macOS.
     """
-    while stop.fileno() not in _readable([listener, stop], None):
+    while stop.fileno() not in _ready([listener, stop], None):
         with suppress(BlockingIOError, ConnectionAbortedError):  # The client has disconnected meanwhile.
             accepted, _ = listener.accept()
             _sockets.add(accepted)
@@ -127,11 +127,11 @@ def accept(listener: socket.socket, stop: socket.socket) -> socket.socket | None
     return None
 
 
-def connect(folder: Path, timeout: float) -> socket.socket:
+def connect(folder: Path) -> socket.socket:
     """Connect to the host of ``folder``. Raises OSError if no process is listening."""
     client = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        client.settimeout(timeout)
+        client.setblocking(False)  # A Unix socket connects or fails at once.
         with address(folder) as where:
             client.connect(where)
         _sockets.add(client)
@@ -183,17 +183,25 @@ class Closed(Exception):
 def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECONDS) -> None:
     """Send one message.
 
-    Raises Closed if the connection fails, TimeoutError if sending takes longer than ``timeout`` (seconds), and
-    ValueError for a message larger than MAX_MESSAGE.
+    Raises Closed if the connection fails, InternalTimeoutError if sending takes longer than ``timeout`` (seconds),
+    and ValueError for a message larger than MAX_MESSAGE.
     """
     body = pack(message)
     if len(body) > MAX_MESSAGE:
         raise ValueError(f"a message of {len(body)} bytes is beyond the limit of {MAX_MESSAGE}")
     try:
-        # The other side has read all earlier messages, so sending a small message cannot block.
-        _set_timeout(sock, None if len(body) < _FITS else timeout)
-        sock.sendall(_LENGTH.pack(len(body)) + body)
-    except TimeoutError:
+        data = _LENGTH.pack(len(body)) + body
+        if len(body) < _FITS:  # The other side has read all earlier messages, so this cannot block.
+            _set_timeout(sock, None)
+            sock.sendall(data)
+            return
+        _set_timeout(sock, 0)
+        unsent, deadline = memoryview(data), monotonic() + timeout
+        while unsent:
+            _wait(sock, deadline, writing=True)
+            with suppress(BlockingIOError):
+                unsent = unsent[sock.send(unsent) :]
+    except InternalTimeoutError:
         raise
     except OSError as error:
         raise_if_interruption(error)
@@ -203,8 +211,8 @@ def send(sock: socket.socket, message: Any, timeout: float = SEND_TIMEOUT_SECOND
 def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX_MESSAGE) -> Any:
     """Receive one message of at most ``limit`` bytes.
 
-    Raises Closed if the connection ends or the data is not a valid message, and TimeoutError if ``deadline``
-    (monotonic seconds) passes first.
+    Raises Closed if the connection ends or the data is not a valid message, and InternalTimeoutError if
+    ``deadline`` (monotonic seconds) passes first.
     """
     return _complete(sock, _receive(sock, _FIRST_PIECE, deadline), deadline, limit)
 
@@ -212,7 +220,7 @@ def receive(sock: socket.socket, deadline: float | None = None, limit: int = MAX
 def receive_begun(sock: socket.socket, deadline: float) -> Any:
     """Receive and decode one message from a socket on which data has already arrived.
 
-    Raises Closed for an ended connection or invalid data, and TimeoutError if ``deadline`` passes.
+    Raises Closed for an ended connection or invalid data, and InternalTimeoutError if ``deadline`` passes.
     """
     return _complete(sock, _receive(sock, _FIRST_PIECE, None), deadline, MAX_MESSAGE)
 
@@ -241,26 +249,34 @@ def _complete(sock: socket.socket, data: bytes, deadline: float | None, limit: i
 
 def readable(sock: socket.socket, timeout: float | None) -> bool:
     """Return whether data arrives or the connection ends within ``timeout`` seconds (None: no limit)."""
-    return bool(_readable([sock], timeout))
+    return bool(_ready([sock], timeout))
 
 
-def _readable(sockets: list[socket.socket], timeout: float | None) -> list[int]:
-    """Wait until a socket is readable or ``timeout`` expires, and return the readable sockets' descriptors."""
+def _ready(sockets: list[socket.socket], timeout: float | None, *, writing: bool = False) -> list[int]:
+    """Wait until a socket can be read, or written, or ``timeout`` expires. Return the ready sockets' descriptors."""
     if not hasattr(select, "poll"):  # eventlet removes poll(), but eventlet's select() has no descriptor limit.
-        return [sock.fileno() for sock in select.select(sockets, [], [], timeout)[0]]
+        ready = select.select([], sockets, [], timeout)[1] if writing else select.select(sockets, [], [], timeout)[0]
+        return [sock.fileno() for sock in ready]
     poll = select.poll()  # select(2) cannot handle descriptors above 1023.
     for sock in sockets:
-        poll.register(sock, select.POLLIN)
+        poll.register(sock, select.POLLOUT if writing else select.POLLIN)
     return [descriptor for descriptor, _ in poll.poll(None if timeout is None else timeout * 1000)]
 
 
+def _wait(sock: socket.socket, deadline: float, *, writing: bool = False) -> None:
+    """Wait until a socket is ready. The socket's own timeout could not be told from the caller's time limit."""
+    if sock.fileno() >= 0 and not _ready([sock], max(deadline - monotonic(), 0.001), writing=writing):
+        raise InternalTimeoutError("timed out")
+
+
 def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
+    if deadline is not None:
+        _wait(sock, deadline)
     try:
-        _set_timeout(sock, None if deadline is None else max(deadline - monotonic(), 0.001))
+        _set_timeout(sock, None)
         data = sock.recv(most)
-    except TimeoutError:
-        raise
     except OSError as error:
+        raise_if_interruption(error)
         raise Closed(str(error)) from error
     if not data:
         raise Closed("the connection was closed")
@@ -268,10 +284,7 @@ def _receive(sock: socket.socket, most: int, deadline: float | None) -> bytes:
 
 
 def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
-    """Set the socket's timeout, unless the value is unchanged. Skipping the call saves a system call.
-
-    A socket with a timeout also costs an extra system call before each send or receive.
-    """
+    """Set the socket's timeout, unless the value is unchanged. Skipping the call saves a system call."""
     if sock.gettimeout() != seconds:
         sock.settimeout(seconds)
 

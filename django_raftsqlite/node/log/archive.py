@@ -10,6 +10,7 @@ from itertools import dropwhile, takewhile, tee
 from typing import Any
 
 from ...common.clock import monotonic
+from ...common.interruptions import InternalTimeoutError
 from ...common.protocols import ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
@@ -298,7 +299,7 @@ class Archiver:
         self._driver.call(look)
         entries = answer.wait(LOG_READ_TIMEOUT_SECONDS)
         if entries is None:
-            raise TimeoutError("this node's log could not be read in time")
+            raise InternalTimeoutError("this node's log could not be read in time")
         return entries
 
     def _part(self, archive: Archive, last: int, view: RaftView) -> None:

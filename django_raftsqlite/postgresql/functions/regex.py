@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...common.interruptions import raise_if_interruption
+from ...common.interruptions import InternalTimeoutError
 from ...exceptions import DataError, NotSupportedError
 from ...sqlite.determinism import patterns
 from . import unicode
@@ -276,8 +276,7 @@ def matcher(prepare: Callable[[str, int, bool], Prepared], seconds: float) -> Ca
             text = "".join(map(symbol, text))
         try:
             return search(text) is not None if len(text) <= quick_length else bounded(translated, text)
-        except TimeoutError as error:
-            raise_if_interruption(error)
+        except InternalTimeoutError:
             raise patterns.too_slow(str(pattern), seconds) from None  # nobody would recognize the translation
 
     return matches

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...common.interpreter import interpreter
-from ...common.interruptions import raise_if_interruption
+from ...common.interruptions import InternalTimeoutError, raise_if_interruption
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0
@@ -69,9 +69,9 @@ def limited(search: Search, limit: float) -> Search:
     return regexp
 
 
-def too_slow(pattern: str, limit: float) -> TimeoutError:
+def too_slow(pattern: str, limit: float) -> InternalTimeoutError:
     """Return the error for a search that was ended after ``limit`` seconds."""
-    return TimeoutError(f"a regular expression took more than {limit:g} s for one text: {pattern[:80]!r}")
+    return InternalTimeoutError(f"a regular expression took more than {limit:g} s for one text: {pattern[:80]!r}")
 
 
 def widths(pattern: str) -> tuple[int, int]:
