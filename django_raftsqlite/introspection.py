@@ -8,7 +8,7 @@ from django.db.backends.base.introspection import TableInfo
 from django.db.backends.sqlite3.introspection import DatabaseIntrospection as SQLiteDatabaseIntrospection
 from sqlparse.exceptions import SQLParseError
 
-from .sqlite.service_tables import COMPANION, INVERTED
+from .sqlite.service_tables import COMPANION, DERIVED
 from .sqlite.sql.create_table import clauses_of, columns_of, joined
 from .sqlite.tables import PREFIX as OWN_TABLES
 
@@ -20,7 +20,7 @@ class DatabaseIntrospection(SQLiteDatabaseIntrospection):
 
     def get_table_list(self, cursor: Any) -> list[TableInfo]:
         return [
-            table for table in super().get_table_list(cursor) if not table.name.startswith((OWN_TABLES, INVERTED))
+            table for table in super().get_table_list(cursor) if not table.name.startswith((OWN_TABLES, *DERIVED))
         ]
 
     def get_constraints(self, cursor: Any, table_name: str) -> dict[str, Any]:

@@ -111,7 +111,7 @@ class _Table(NamedTuple):
 
 def _names(reader: Any) -> list[str]:
     found = reader.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY 1")
-    return [name for (name,) in found.fetchall() if not name.startswith((PREFIX, service_tables.INVERTED, "sqlite_"))]
+    return [name for (name,) in found.fetchall() if not name.startswith((PREFIX, *service_tables.DERIVED, "sqlite_"))]
 
 
 def _count(reader: Any, name: str) -> int:

@@ -18,7 +18,7 @@ from django.db import IntegrityError
 
 from ..backups.stored import insert_sql, select_sql
 from ..common.clock import monotonic
-from ..sqlite.service_tables import INVERTED
+from ..sqlite.service_tables import DERIVED, INVERTED
 from ..sqlite.tables import PREFIX
 from ..sqlite.text import quoted
 from .codecs import Codec, Convert
@@ -87,7 +87,7 @@ class Sqlite:
         self.tables: dict[str, dict[str, str]] = {}
         self.generated: set[tuple[str, str]] = set()
         for name, _, _ in listed:
-            if name not in self.derived and not name.startswith((PREFIX, INVERTED, "sqlite_")):
+            if name not in self.derived and not name.startswith((PREFIX, *DERIVED, "sqlite_")):
                 with suppress(apsw.SQLError, getattr(connection, "OperationalError", apsw.SQLError)):  # a broken view
                     columns = self.run("SELECT name, lower(type), hidden FROM pragma_table_xinfo(?)", name)
                     self.tables[name] = {column: kind for column, kind, _ in columns}

@@ -8,7 +8,7 @@ from itertools import dropwhile, islice
 
 from ..dbapi import Connection
 from ..dbapi.errors import borrowed
-from ..sqlite.service_tables import INVERTED
+from ..sqlite.service_tables import DERIVED, NOT_DERIVED
 from ..sqlite.text import DML, Token, folded, tokens, traits
 
 _REFERENCES = """
@@ -19,7 +19,7 @@ WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%'
 """
 """For each foreign key: its table, the table that it refers to, and whether it needs a unique index there."""
 
-_WITH_TRIGGERS = f"SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger' AND name NOT GLOB '{INVERTED}*'"
+_WITH_TRIGGERS = f"SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger' AND {NOT_DERIVED}"
 _BEFORE_TARGET = frozenset({"OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE", "INTO", "FROM"})
 _HEAD = 12
 """The number of tokens within which a statement names its table and its action."""
@@ -79,7 +79,7 @@ class WrittenTables:
             self.names.add(table)
             self.recorded_migration |= (verb, table) == ("INSERT", "django_migrations")
         elif verb == "CREATE":
-            self._created_trigger |= "TRIGGER" in words[:2] and not head[1].name.startswith(INVERTED)
+            self._created_trigger |= "TRIGGER" in words[:2] and not head[1].name.startswith(DERIVED)
         elif verb == "DROP" and words[:1] == ["INDEX"]:
             self._dropped_index = True
         elif verb == "DROP" and words[:1] == ["TABLE"]:

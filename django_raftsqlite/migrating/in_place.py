@@ -17,7 +17,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor, _related_no
 from django.db.migrations import AddField
 from django.db.models import CheckConstraint, Value
 
-from ..sqlite.service_tables import COMPANION, INVERTED
+from ..sqlite.service_tables import COMPANION, DERIVED
 from ..sqlite.text import tokens
 from .declarations import without_stale
 from .undeclared import KEPT, Undeclared
@@ -246,7 +246,7 @@ class InPlace:
         """
         editor, meta = self._editor, model._meta
         editor.run_deferred_sql()  # as a rebuild does
-        if any(not name.startswith(INVERTED) for (name,) in self._objects(model, "trigger", "name")):
+        if any(not name.startswith(DERIVED) for (name,) in self._objects(model, "trigger", "name")):
             return False
         if editor.collect_sql:
             return True  # for sqlmigrate, the table may be in any state

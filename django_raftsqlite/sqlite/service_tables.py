@@ -33,11 +33,21 @@ BOOKKEEPING = re.compile(
 """The pattern of the services' statements that still run on a full disk, although they delete nothing."""
 
 INVERTED = "raftsqlite_inverted"
-"""The prefix of the inverted indexes' tables and triggers.
+"""The prefix of the inverted indexes' tables and triggers. No logical copy has them."""
 
-The triggers only note a written row's primary key, in bounded time, and so count as no triggers. The tables take no
-row locks, and are in no footprint and no logical copy. Apply's digest covers them like any other table.
+CHANGES = "raftsqlite_changes"
+"""The name of the change feed's table, and the prefix of its triggers and of its list of watched tables."""
+
+DERIVED = (INVERTED, CHANGES)
+"""The prefixes of our own triggers on a project's tables, and of the tables that those triggers write.
+
+The triggers only note a written row's primary key, in bounded time, and so count as no triggers. They fire again at
+apply, where they may write other values than before. The tables have no rowids, take no row locks, and are in no
+footprint. Apply's digest covers them like any other table.
 """
+
+NOT_DERIVED = " AND ".join(f"name NOT GLOB '{prefix}*'" for prefix in DERIVED)
+"""The condition for the other rows of `sqlite_schema`."""
 
 COMPANION = "raftsqlite_sorted"
 """The prefix of the indexes that repeat a project's index in a locale's order. No logical copy has them."""

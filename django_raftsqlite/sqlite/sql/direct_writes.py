@@ -20,7 +20,7 @@ import apsw
 from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import Connection
-from ..service_tables import INVERTED
+from ..service_tables import NOT_DERIVED
 from ..tables import load_definitions, read_protocol
 from ..text import DML, Token, folded, masked, tokens
 from .classify import Classified, may_count
@@ -67,7 +67,7 @@ class Schema:
     - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
-    - ``spreading`` holds the tables and views whose writes may change other tables, apart from inverted indexes.
+    - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
     """
 
     definitions: int | None
@@ -180,7 +180,7 @@ def _read(connection: Connection, known: _References) -> Schema:
     definitions = load_definitions(connection) if counted else None
     cookie = _cookie(connection)
     direct = _ALLOWED_NAMES - connection.registry.foreign
-    query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '{INVERTED}*'"
+    query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"
     stored: Any = connection.execute(query).fetchall()
     rows = [(kind, table.lower(), sql) for kind, table, sql in stored]
     running, computing = set(), set()

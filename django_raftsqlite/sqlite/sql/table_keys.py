@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..entry import Row, SQLiteValue, pack
-from ..service_tables import INVERTED, NAMED_BY_UNIQUE_KEY
+from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 
 _UNIQUE_INDEXES = 'SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
@@ -132,7 +132,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         return connection.execute(sql, (name,)).fetchall()
 
     kinds = query("SELECT wr FROM pragma_table_list(?) WHERE schema = 'main' AND type = 'table'")
-    if not kinds or table.startswith(("sqlite_", "_raftsqlite_", INVERTED)):
+    if not kinds or table.startswith(("sqlite_", "_raftsqlite_", *DERIVED)):
         return None
     definitions = query("SELECT type, name, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE")
     sql_of = {name if kind == "index" else kind.upper(): sql for kind, name, sql in definitions}
@@ -160,7 +160,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
         for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))
     ]
     words = [token.text.upper() for token in tokens(sql_of["TABLE"]) if token.kind == "word"]
-    has_triggers = any(kind == "trigger" and not name.startswith(INVERTED) for kind, name, _ in definitions)
+    has_triggers = any(kind == "trigger" and not name.startswith(DERIVED) for kind, name, _ in definitions)
     resolves_conflicts = ("ON", "CONFLICT") in pairwise(words)
     has_immediate_parents = words.count("REFERENCES") > [*pairwise(words)].count(("INITIALLY", "DEFERRED"))
     return TableKeys(

@@ -19,7 +19,7 @@ from ..replay import row_locks
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.row_locks import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.table_digest import hash_tables, stored_values
-from ..service_tables import IN_COMMIT_ORDER, INVERTED
+from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys
 from ..text import folded, quoted, target_table, traits
 
@@ -128,7 +128,7 @@ class TouchedRows:
             return self._watch(run, shadow, None)
 
         def is_recorded(table: str) -> bool:
-            if table.startswith(INVERTED):
+            if table.startswith(DERIVED):
                 return False
             self._written.add(folded(table))
             return table not in shadow
