@@ -39,6 +39,7 @@ class DatabaseValidation(BaseDatabaseValidation):
         found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
         configuration = _configured(alias, settings_dict)
         if configuration is not None:
+            found += node_checks.of_backup_key(alias, configuration.node)
             readable = _is_readable(configuration)
             found += compatibility_checks.of_database(self.connection) if readable else ()
             found += contrib_checks.of_migrations(self.connection, configuration, readable=readable)

@@ -158,6 +158,7 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
     yield from _of_archive(status.get("archive"), status.get("last_backup"))
     if archive := status.get("archive"):
         yield from _of_storage(archive, status["leader"])
+        yield from _of_keys(archive.get("keys") or {})
         yield from _of_drills(archive.get("drills") or {}, now)
     applying = status.get("applying")
     if applying:
@@ -242,6 +243,18 @@ def _of_storage(archive: ArchiveStatus, leader: str | None) -> Iterator[Finding]
             f'{", ".join(unset)} runs without OPTIONS["archive"], so nothing is archived while it leads. Give it the '
             "settings and the release of this machine."
         )
+
+
+def _of_keys(keys: Mapping[str, list[str] | str]) -> Iterator[Finding]:
+    used = {own[0] for own in keys.values() if own and not isinstance(own, str)}
+    for address, own in sorted(keys.items()):
+        if isinstance(own, str):
+            yield Finding(f"{address} can neither write nor read backups: {own}.")
+        elif missing := sorted(used.difference(own)):
+            yield Finding(
+                f"{address} lacks the backup key {', '.join(missing)}, with which another member encrypts. Give all "
+                'members the same file in OPTIONS["archive"]["key"], with the keys of all of them.'
+            )
 
 
 def _of_drills(drills: Mapping[str, float], now: float) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
@@ -9,6 +10,7 @@ from math import inf
 from typing import NamedTuple
 
 from ..common.clock import monotonic
+from ..common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
 from ..node.api import ArchiveConfig
 from ..node.log.archive_segments import (
     BLOCK_BITS,
@@ -25,6 +27,8 @@ from ..sqlite.replay.aborts import Abort, aborts_in
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place
+
+logger = logging.getLogger("django_raftsqlite.backups")
 
 UPLOAD_SECONDS = 2.0
 """Seconds that an upload may take, on top of the archive's two intervals."""
@@ -49,20 +53,26 @@ class Log:
     """The archive of one cluster's log in a place, and the digests that the cluster's backups record.
 
     ``left`` is as for :class:`~.ownership.Owner`: from where an archive was left, the next one continues. Raises
-    NoMoment if it is not complete, and PlaceError.
+    NoMoment if it is not complete, UnusableKey, and PlaceError.
     """
 
     def __init__(
-        self, place: Place, archive: str, backups: Collection[Manifest] = (), left: Mapping[str, Left] | None = None
+        self,
+        place: Place,
+        archive: str,
+        backups: Collection[Manifest] = (),
+        left: Mapping[str, Left] | None = None,
+        key: KeyFile = NO_KEY,
     ) -> None:
-        self._place = place
+        self._place, self._key = place, key
+        self._first_encrypted: float = inf
         self._archive = bytes.fromhex(archive)
         self._digests = {each.index: each.digest for each in backups if each.archive == archive}
         self._last, self._next = inf, None
         self._aborts: dict[SegmentName, dict[int, Abort]] = {}  # of the segments that were read
         if left is not None and archive in left:
             self._last, following = left[archive]
-            self._next = Log(place, following, backups, left)
+            self._next = Log(place, following, backups, left, key)
 
     def segments(self, first: int = 0, last: float = inf) -> list[SegmentName]:
         """Return the segments that hold entries from ``first`` to ``last``, in the order of their entries."""
@@ -217,8 +227,17 @@ class Log:
         return self._decode(name, self._fetch(name))
 
     def _fetch(self, name: SegmentName) -> bytes:
-        with closing(self._place.open(name.path(self._archive))) as file:
-            return file.read()
+        path = name.path(self._archive)
+        with closing(self._place.open(path)) as file:
+            data = file.read()
+        if data.startswith(MAGIC):
+            self._first_encrypted = min(self._first_encrypted, name.first)
+        elif name.first > self._first_encrypted and not MAGIC.startswith(data):
+            self._first_encrypted = inf
+            logger.warning(
+                "%s in %s is not encrypted, unlike earlier files: find out who wrote it", path, self._place
+            )
+        return self._key.decrypted(data, f"{path} in {self._place}")
 
     def _decode(self, name: SegmentName, data: bytes) -> list[LogEntry]:
         entries = decode_segment(name, self._archive, data)
@@ -249,7 +268,7 @@ def _overlaps(names: Iterable[SegmentName]) -> dict[SegmentName, list[SegmentNam
     return found
 
 
-def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> int:
+def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner, key: KeyFile = NO_KEY) -> int:
     """Remove the segments of the owner's archives that no backup needs any more, and return their number.
 
     An archive without a backup is left alone: its first one may be under way. Raises PlaceError.
@@ -261,9 +280,12 @@ def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner) -> 
     for name in {each.archive for each in backups if owner.whose(each) is OwnerDescription.OWN} - {None, *following}:
         assert name is not None
         oldest = min(each.index for each in backups if each.archive == name)
-        log = Log(archive, name)
+        log = Log(archive, name, key=key)
         # An archive's first time tells until when the end of an earlier archive was the database's state.
-        first_time = next(log.clocks(0), (0, 0))[0] if len(known - {None}) > 1 else 0
+        try:
+            first_time = next(log.clocks(0), (0, 0))[0] if len(known - {None}) > 1 else 0
+        except UnusableKey:  # the first segment outlives the backups of its key
+            first_time = log.segments()[0].last
         for segment in log.segments(last=oldest):
             # The backup's own entry gives its time.
             if first_time < segment.first and segment.last < oldest:

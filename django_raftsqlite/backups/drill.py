@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ..common import files, wording
 from ..common.clock import monotonic
+from ..common.encryption import NO_KEY, KeyFile
 from ..common.temporary import locked_folder
 from ..node.api import NodeConfig
 from ..node.log.archive_watch import drill_note, read_drills
@@ -49,6 +50,7 @@ class Drill:
     place: Place
     archive: Place | None
     progress: Progress = SILENT
+    key: KeyFile = NO_KEY
 
     def run(self, max_age: timedelta) -> Passed:
         """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
@@ -59,14 +61,14 @@ class Drill:
             for each in found:
                 if each.manifest is None and each.name + SUFFIX in names:  # the manifest is written last
                     raise RestoreFailed(f"{each.name} in {self.place} cannot be restored: {each.problem}")
-            get = partial(fetch_backup, self.place, newest, self.progress)
+            get = partial(fetch_backup, self.place, newest, self.progress, key=self.key)
             if self.archive is None:
                 began = monotonic()
                 export(self.config, get, Path(folder, "newest.sqlite3"), self.progress)
                 return Passed(newest, None, monotonic() - began)
             name, held = self._present(newest)
             wanted = max(newest.index, 0 if held is None else held.applied_index)
-            log = Log(self.archive, name)
+            log = Log(self.archive, name, key=self.key)
             end = log.wait(lambda end: end.last >= wanted, upload_seconds(self.config.archive)).last
             own = self.owner.restorable(each.manifest for each in found if each.manifest is not None)
             earlier = [each for each in own if each.archive == newest.archive and each.index < newest.index]
@@ -127,7 +129,8 @@ class Drill:
 
     def _restore(self, base: Manifest, index: int, folder: Path) -> tuple[Reached, State]:
         assert self.archive is not None
-        kept, path = Kept(self.place, [base], self.archive, self.owner.left), folder / "restored.sqlite3"
+        kept = Kept(self.place, [base], self.archive, self.owner.left, key=self.key)
+        path = folder / "restored.sqlite3"
 
         def get(target: Path) -> tuple[Reached, State]:
             return replay(self.config, kept, Target(index), target, self.progress), _state_of(target)

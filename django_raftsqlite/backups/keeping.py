@@ -14,15 +14,16 @@ from fnmatch import fnmatchcase
 from io import BufferedIOBase
 from pathlib import Path
 
+from ..common.encryption import NO_KEY, KeyFile, Undecryptable
 from .manifest import LARGEST, SUFFIX, Manifest, ManifestError, decode_manifest
 from .ownership import Owner, OwnerDescription
-from .places import BLOCK, Place, PlaceError
+from .places import BLOCK, Place, PlaceError, digest_of
 
 UNFINISHED_KEPT = timedelta(hours=24)
 """How long a data file without a manifest is kept, because its backup may still be running."""
 
 _STAMP = "%Y%m%dT%H%M%SZ"
-_DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?")
+_DEFAULT_NAME = re.compile(r".+-(\d{8}T\d{6}Z)-\d+-([0-9a-f]{8})\.sqlite3(?:\.gz)?(?:\.age)?")
 
 
 class NoBackup(Exception):
@@ -141,17 +142,30 @@ def name_for(alias: str, moment: datetime, index: int, identity: str, *, compres
     return f"{alias}-{moment:{_STAMP}}-{index}-{identity[:8]}.sqlite3{'.gz' if compress else ''}"
 
 
-def fetch(place: Place, manifest: Manifest, target: Path, advance: Callable[[int], object] = lambda _: None) -> None:
+def fetch(
+    place: Place,
+    manifest: Manifest,
+    target: Path,
+    advance: Callable[[int], object] = lambda _: None,
+    key: KeyFile = NO_KEY,
+) -> None:
     """Write the SQLite file of a backup to ``target``, and verify its checksums.
 
-    ``target`` is overwritten. Raises DamagedBackup, PlaceError, OSError.
+    ``target`` is overwritten. Raises DamagedBackup, UnusableKey, PlaceError, OSError.
     """
     name = manifest.file
+    if manifest.key is not None:
+        key.require(manifest.key, f"{name} in {place}")
     kept = target if manifest.compression is None else target.with_name(f"{target.name}.kept")
     with closing(place.open(name)) as file:
         found = _write(file, kept, manifest.size, advance)
     if found != (manifest.sha256, manifest.size):
         raise DamagedBackup(manifest, place, "is damaged: it does not match its manifest")
+    if manifest.key is not None:
+        try:
+            found = _decrypt(kept, key)
+        except Undecryptable as error:
+            raise DamagedBackup(manifest, place, f"cannot be decrypted: {error}") from error
     if manifest.compression is not None:
         try:
             with gzip.open(kept) as file:
@@ -161,6 +175,16 @@ def fetch(place: Place, manifest: Manifest, target: Path, advance: Callable[[int
         kept.unlink()
     if found != (manifest.database_sha256, manifest.database_size):
         raise DamagedBackup(manifest, place, "does not contain the database that its manifest describes")
+
+
+def _decrypt(path: Path, key: KeyFile) -> tuple[str, int]:
+    """Replace a file by its decrypted content, and return the SHA-256 and size of that."""
+    with path.open("rb", BLOCK) as source:
+        path.unlink()
+        with path.open("w+b", BLOCK) as target:
+            key.decrypt(source.read, target.write)
+            target.seek(0)
+            return digest_of(target)
 
 
 def _write(

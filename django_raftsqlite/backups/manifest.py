@@ -28,7 +28,8 @@ class Manifest:
     of ``term``; ``lineage``, ``digest`` and ``archive`` are hexadecimal, ``archive`` names the archive of the Raft
     log, or is None where there was none. ``time`` is when it was read: ISO 8601, UTC. ``id`` names the backup, and
     ``database`` names the database by the id of its first backup. Both are hexadecimal, and manifests of older
-    releases have neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None.
+    releases have neither. ``schedule`` is "nightly" if ``raft serve`` took the backup, and otherwise None. ``key``
+    is the public key for which the file was encrypted, after any compression, or None.
     """
 
     file: str
@@ -52,6 +53,7 @@ class Manifest:
     id: str | None = None
     database: str | None = None
     schedule: str | None = None
+    key: str | None = None
 
     @property
     def moment(self) -> datetime:
@@ -79,7 +81,7 @@ _TYPES: dict[str, tuple[type, ...]] = {
 }
 
 
-_ADDED = frozenset({"id", "database", "schedule"})
+_ADDED = frozenset({"id", "database", "schedule", "key"})
 _ID = re.compile("[0-9a-f]{32}")
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import apsw
 
+from ..common.encryption import NO_KEY, KeyFile
 from ..node.api import NodeConfig
 from ..sqlite.entry import decode_entry
 from ..sqlite.errors import NodeFault
@@ -139,10 +140,11 @@ class Kept:
     left: Mapping[str, Left] = field(default_factory=dict)
     current: str | None = None
     without_aborts: range = range(0)
+    key: KeyFile = NO_KEY
 
     def log_of(self, archive: str) -> Log:
         """Return the log that begins in this archive."""
-        return Log(self.archive, archive, self.backups, self.left)
+        return Log(self.archive, archive, self.backups, self.left, self.key)
 
     def last_of(self, archive: str) -> str:
         """Return the archive in which a log that begins in ``archive`` continues now."""
@@ -167,7 +169,7 @@ def replay(
     Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
     segments and backups record it. With ``warn``, another digest is only reported there. A damaged backup is
     reported to ``on_damage``, or else as progress, and the replay starts from the backup before it. ``observe``
-    may read each state on the way. Raises NoMoment, NoBackup, NoSpace, PlaceError, OSError.
+    may read each state on the way. Raises NoMoment, NoBackup, NoSpace, UnusableKey, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
@@ -212,7 +214,7 @@ def _fetch_base(
         need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
         try:
             with progress.step(f"fetching {base.file} from {kept.place}", base.size) as advance:
-                fetch(kept.place, base, path, advance)
+                fetch(kept.place, base, path, advance, kept.key)
         except DamagedBackup as error:
             if not earlier:
                 raise

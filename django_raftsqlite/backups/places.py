@@ -258,7 +258,9 @@ class OpenStorage:
         return storage_place(self.storage, self.alias)
 
 
-def digest_of(file: io.BufferedIOBase, on_progress: Callable[[int], object] = lambda _: None) -> tuple[str, int]:
+def digest_of(
+    file: IO[bytes] | io.BufferedIOBase, on_progress: Callable[[int], object] = lambda _: None
+) -> tuple[str, int]:
     """Return the SHA-256 (hexadecimal) and the size of the rest of a file."""
     digest, size = hashlib.sha256(), 0
     for block in iter(lambda: file.read(BLOCK), b""):

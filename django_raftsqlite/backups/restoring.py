@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import apsw
 
+from ..common.encryption import NO_KEY, KeyFile, UnusableKey
 from ..dbapi.errors import borrowed
 from ..exceptions import Error
 from ..node.api import NodeConfig
@@ -88,15 +89,15 @@ def restore_errors() -> Iterator[None]:
     """Turn the errors of a backup, an archive or a disk into RestoreFailed."""
     try:
         yield
-    except (UnfitFile, NoBackup, NoMoment, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
+    except (UnfitFile, NoBackup, NoMoment, UnusableKey, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
         raise RestoreFailed(str(error)) from error
 
 
-def fetch_backup(place: Place, manifest: Manifest, progress: Progress, target: Path) -> None:
-    """Write a backup's database to ``target``. Raises NoBackup, NoSpace, PlaceError and OSError."""
+def fetch_backup(place: Place, manifest: Manifest, progress: Progress, target: Path, key: KeyFile = NO_KEY) -> None:
+    """Write a backup's database to ``target``. Raises NoBackup, NoSpace, UnusableKey, PlaceError and OSError."""
     need_space(target.parent, 2 * manifest.database_size)  # the check makes a second copy
     with progress.step(f"fetching {manifest.file} from {place}", manifest.size) as advance:
-        fetch(place, manifest, target, advance)
+        fetch(place, manifest, target, advance, key)
 
 
 @contextmanager

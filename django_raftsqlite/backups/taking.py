@@ -20,6 +20,7 @@ import apsw
 from .. import __version__
 from ..common import files
 from ..common.clock import monotonic
+from ..common.encryption import OPTION, Undecryptable, UnusableKey
 from ..common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
@@ -109,6 +110,7 @@ class _BackupRun:
     def take(self) -> Manifest:
         identity = secrets.token_hex(16)
         try:
+            self.config.backup_key.public_keys()  # fails before the long steps
             problem = self._claim(identity)
             if problem is not None:
                 self._catch_up()
@@ -119,6 +121,7 @@ class _BackupRun:
                 copy = folder / "copy.sqlite3"
                 manifest = self._copy(copy, identity)
                 kept, manifest = self._compressed(copy, manifest) if self.compress else (copy, manifest)
+                kept, manifest = self._encrypted(kept, manifest)
                 if problem is not None:
                     manifest = replace(manifest, database=None)  # the database may never record this backup
                 with self._noted(manifest):
@@ -131,7 +134,7 @@ class _BackupRun:
                     f"--adopt): {problem}"
                 )
             return manifest
-        except (PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
+        except (PlaceError, NoSpace, UnusableKey, Undecryptable, OSError, Error, apsw.Error) as error:
             raise BackupFailed(str(error)) from error
 
     @contextmanager
@@ -161,6 +164,30 @@ class _BackupRun:
         with packed.open("rb") as file:
             sha256, size = digest_of(file)
         return packed, replace(manifest, sha256=sha256, size=size)
+
+    def _encrypted(self, plain: Path, manifest: Manifest) -> tuple[Path, Manifest]:
+        """Replace a file by an encrypted one, if there is a key. Storages may seek, so a pipe would not do."""
+        key, kept = self.config.backup_key, plain.with_suffix(".age")
+        if not key:
+            archive = self.config.archive and open_node(self.config).status()["archive"]
+            if archive and any(archive["keys"].values()):
+                raise BackupFailed(f"the cluster encrypts its backups, but this process lacks {OPTION}: set it")
+            return plain, manifest
+        keep_reserve(self.config, manifest.size)
+        with (
+            self._writing("encrypting", manifest.size) as advance,
+            plain.open("rb", BLOCK) as source,
+            kept.open("wb", BLOCK) as target,
+        ):
+            public_key = key.encrypt(source.read, lambda block: advance(target.write(block)))
+        plain.unlink()
+        with kept.open("rb", BLOCK) as file:
+            key.decrypt(file.read, len)  # proves that the key opens the whole file
+            file.seek(0)
+            sha256, size = digest_of(file)
+        return kept, replace(
+            manifest, file=self.name or f"{manifest.file}.age", sha256=sha256, size=size, key=public_key
+        )
 
     def _claim(self, identity: str) -> Exception | None:
         """Record in the database that the backup is its own. Returns the reason if that fails."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from django.core import checks
 
+from ..common.encryption import UnusableKey
 from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import hosted_status
@@ -52,6 +53,14 @@ def of_group(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:
             hint="Install the same version of apsw on all nodes.",
             id="raftsqlite.W011",
         )
+
+
+def of_backup_key(alias: str, node: NodeConfig) -> Iterator[checks.CheckMessage]:
+    """Report an unusable key. That stops ``migrate``, and so a deploy, but no running site."""
+    try:
+        node.backup_key.public_keys()
+    except UnusableKey as error:
+        yield checks.Error(f"{alias}: nothing can be backed up, because {error}.", id="raftsqlite.E015")
 
 
 def of_backups(alias: str, status: NodeStatus) -> Iterator[checks.CheckMessage]:

@@ -96,3 +96,6 @@ LOCK_SEGMENTS_SINCE = 8
 """A record of row locks may name segments that hold further locks, and say how much work its transaction has done."""
 
 # Version 9
+
+ENCRYPTED_ARCHIVE_SINCE = 9
+"""Segments of the archive may be encrypted. A leader of an older release would delete such a segment as damaged."""

@@ -15,10 +15,11 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
+from ..common.encryption import NO_KEY
 from ..dbapi.freshness import Freshness
 from ..node.api import NodeConfig
 from ..signals import Sender
-from .archive import read_archive
+from .archive import read_archive, read_backup_key
 from .environment import environment_variable, is_hosting_command, is_short_lived, merge_environment
 from .following import Databases, complete, follow, read_follows
 from .given import Given, Problem
@@ -158,6 +159,7 @@ def _read_own(given: Given) -> Configuration:
         registrars=read_registrars(given),
         on_divergence=read_on_divergence(given),
         archive=None if testing else read_archive(given),
+        backup_key=NO_KEY if testing else read_backup_key(given),
         observers=() if testing else (Sender(given.alias),),
         reluctant=not testing and is_short_lived(sys.argv),
         join=join,

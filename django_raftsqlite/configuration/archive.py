@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
+from pathlib import Path
 
 from django.conf import settings
 
 from ..backups.places import OpenStorage
+from ..common.encryption import NO_KEY, KeyFile
 from ..common.wording import kind, listed, suggest
 from ..node.api import ArchiveConfig
 from .given import Given
 
-KEYS = ("storage", "interval", "hold")
+KEYS = ("storage", "interval", "hold", "key")
 INTERVAL_SECONDS = 10.0
 INTERVALS = (0.1, 3600.0)
 """Seconds."""
@@ -61,3 +64,20 @@ def read_archive(given: Given) -> ArchiveConfig | None:
     else:
         return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold)
     return None
+
+
+def read_backup_key(given: Given) -> KeyFile:
+    """Return the file of keys that the archive's settings name. It is not read here, so its loss stops no site."""
+    archive = given.option("archive")
+    if not isinstance(archive, Mapping) or "key" not in archive:
+        return NO_KEY
+    key = archive["key"]
+    if not isinstance(key, str | os.PathLike) or not key:  # None may come from a variable that is not set
+        problem = "is not a path."
+    elif "AGE-SECRET-KEY-" in str(key).upper():
+        problem = "is a secret key, not the path of its file."
+    else:
+        return KeyFile(Path(key).absolute())
+    advice = "Name a file that `age-keygen -o FILE` has written. For plain backups, leave the entry out."
+    given.problem("E005", '["OPTIONS"]["archive"]["key"]', problem, advice)
+    return NO_KEY

@@ -127,6 +127,7 @@ def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, data
         given.problem("E003", "port_offset", f"is out of range: {error}.", "Write another number.")
         return node
     node = replace(node, address=address, secret=first.secret, second_secret=first.second_secret, tls=first.tls)
+    node = replace(node, backup_key=node.backup_key or first.backup_key)  # also with an archive of its own, or none
     if first.closed:
         return replace(node, peers=(address,))
     if (taken := next((each for each in (*first.peers, *first.join) if each == address), None)) is not None:

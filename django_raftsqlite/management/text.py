@@ -215,6 +215,8 @@ def _archive(archive: ArchiveStatus, backup: BackupStatus | None) -> str:
         shown = "not known yet"
     else:
         shown = f"up to log index {archive['index']}, {archive['behind']} entries behind"
+    if (keys := archive.get("keys")) and all(keys.values()):
+        shown += ", encrypted"
     if archive["gap"] is not None:
         shown += f"; it has a GAP before {archive['gap']}: take a backup"
     if (left := left_archive(archive, backup)) is not None:

@@ -10,6 +10,7 @@ from math import inf
 from pathlib import Path
 from typing import IO, Any, Literal, NamedTuple, Protocol
 
+from ..common.encryption import NO_KEY, KeyFile
 from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
 from ..sqlite.determinism.connections import PAGE_SIZE, Connection
@@ -146,8 +147,8 @@ class NodeConfig:
         Whether this process will soon end, so its node leaves leadership to others.
     ``priority``, ``zone``
         The healthy voter with the highest priority leads. The zone names a set of nodes that may fail together.
-    ``archive``
-        The settings of the log's archive, if there is one.
+    ``archive``, ``backup_key``
+        The settings of the log's archive, if there is one; the keys that encrypt the archive and all backups.
     ``protocols``
         The oldest and the newest protocol version that the node supports.
     ``holds_cache``
@@ -193,6 +194,7 @@ class NodeConfig:
     page_size: int = PAGE_SIZE
     fixed_lease_timeout: bool = False
     holds_cache: bool = field(default=False, compare=False)
+    backup_key: KeyFile = NO_KEY
 
     @property
     def closed(self) -> bool:

@@ -259,7 +259,16 @@ class HostedNode(Calls):
         self._archiver = (
             None
             if config.archive is None
-            else Archiver(config.archive, driver, reports, applier, self._entry_fetcher, leader=leader, name=name)
+            else Archiver(
+                config.archive,
+                driver,
+                reports,
+                applier,
+                self._entry_fetcher,
+                leader=leader,
+                name=name,
+                key=config.backup_key,
+            )
         )
         self._upkeep = Upkeep(
             config,

@@ -185,7 +185,7 @@ class ArchiveStatus(TypedDict):
     ``index`` is the newest archived entry, and ``behind`` counts the entries that are not yet archived. ``unshared``
     has the error of each member that cannot read the leader's archive, and ``unset`` lists the members that have no
     archive. A drill is a trial restore; ``drills`` has the Unix time of the last one that "passed", "failed" or was
-    "skipped".
+    "skipped". ``keys`` has each member's public backup keys, of which the first encrypts, or the error of their file.
     """
 
     name: str | None
@@ -199,6 +199,7 @@ class ArchiveStatus(TypedDict):
     unshared: dict[str, str]
     unset: list[str]
     drills: dict[str, float]
+    keys: dict[str, list[str] | str]
 
 
 class CertificateStatus(TypedDict):

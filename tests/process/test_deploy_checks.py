@@ -17,7 +17,7 @@ STATICFILES_DIRS = [BASE_DIR / "assets"]
 SITE = f"""
 echo 'urlpatterns = []' >shop/urls.py; echo django==5.2 >requirements.txt
 mkdir assets static; touch static/a.0123456789ab.js assets/site.js; venv/bin/python manage.py collectstatic --noinput
-venv/bin/python manage.py raft init {FIRST}
+venv/bin/python manage.py raft init {FIRST} --archive default
 echo 'export KEY=leaked' >>machines/environment
 sed -i '/^Environment=/s/$/ "IN_UNIT=two words"/' machines/shop.service
 printf 'local.py\\n*.env\\n' >.gitignore; git init --quiet; git add --all
@@ -27,6 +27,7 @@ ACCIDENTS = {
     "rm -r static": "lacks site.js.*--no-static",
     "echo changed >assets/site.js; mkdir shop/static; touch shop/static/new.js": "lacks site.js, new.js",
     "echo '+ *.example' >machines/exclude; touch .env .env.example": r"would ship \.env, which.*--secrets",
+    "echo >machines/backups.age.key": "drop a key that earlier backups need.*--secrets",
     "touch shop/local.py": "git ignores shop/local.py.*--ignored-files",
     "echo KEY=leaked >machines/environment": "drop MAIL, bring back an earlier KEY.*--secrets",
     "sed -i '3i Restrat=no' machines/shop.service": "shop.service, line 3: Unknown",
@@ -64,6 +65,7 @@ def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Site) -> No
     site.type(f"echo DEBUG = True >>shop/settings.py; touch shop/local.py; {DEPLOY} --debug --ignored-files")
     site.type(f"touch notes; printf ' notes \\r\\n' >>machines/exclude; {DEPLOY}")
     site.hosts.run("grep KEY=renewed /etc/shop/environment; test ! -e /srv/shop/notes", on=FIRST)
+    assert site.hosts.run("stat -c %U:%a /etc/shop/backups.age.key", on=FIRST).strip() == "shop:600"
     assert "a.0123456789ab.js" not in installed()
     with pytest.raises(Failed, match=r"git ignores shop/local\.py"):
         site.type(f"rm shop/local.py; {DEPLOY}")

@@ -26,6 +26,7 @@ from ...backups.taking import BackupFailed
 from ...backups.times import parse_moment
 from ...cache.restores import caches_to_empty, empty_caches
 from ...checks.compatibility import mismatches
+from ...common.encryption import UnusableKey
 from ...exceptions import Error
 from ...storage.history import group_storages
 from ..arguments import add_timeout
@@ -63,7 +64,7 @@ def backup_errors() -> Iterator[None]:
     """Turn a failed or interrupted backup or restore into a CommandError."""
     try:
         yield
-    except (BackupFailed, RestoreFailed, NoBackup, PlaceError, Error) as error:
+    except (BackupFailed, RestoreFailed, NoBackup, UnusableKey, PlaceError, Error) as error:
         raise CommandError(str(error)) from error
     except KeyboardInterrupt:
         raise CommandError("interrupted; raft backups and raft status show what was done", returncode=130) from None
@@ -116,7 +117,8 @@ def remove_old(context: Context, place: Place, keep: int, *, schedule: str | Non
     left = [each.manifest for each in found if each.manifest is not None and each.name not in removed]
     _report_foreign_backups(context, place, left, owner)
     archive = context.config.archive
-    if archive is not None and str(archive.open()) == str(place) and (segments := prune_archive(left, place, owner)):
+    has_archive = archive is not None and str(archive.open()) == str(place)
+    if has_archive and (segments := prune_archive(left, place, owner, context.config.backup_key)):
         context.inform(f"removed {segments} segments of the log from before the oldest backup")
 
 

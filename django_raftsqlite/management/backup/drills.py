@@ -17,7 +17,7 @@ from ...locks import lock
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases
-from .sources import archive_beside, source
+from .sources import archive_beside, key_for, source
 
 MAX_AGE = timedelta(days=2)
 LOCK = "weekly drill"
@@ -110,7 +110,8 @@ def _drill(context: Context, max_age: timedelta) -> Passed:
     place, name = source(context)
     if name is not None:
         raise CommandError(f"a drill takes a directory of backups or --storage, and {name} is not a directory")
-    drill = Drill(context.config, owner_for(context), place, archive_beside(context, place), progress_for(context))
+    archive = archive_beside(context, place)
+    drill = Drill(context.config, owner_for(context), place, archive, progress_for(context), key_for(context))
     return drill.run(max_age)
 
 

@@ -12,6 +12,7 @@ from ...backups.keeping import NoBackup
 from ...backups.moments import written
 from ...backups.places import PlaceError
 from ...backups.restoring import Ready
+from ...common.encryption import UnusableKey
 from ...common.protocols import KEPT_COUNTERS_SINCE
 from ...node.registry import open_node
 from ...sqlite.determinism.connections import open_for_inspection
@@ -35,7 +36,7 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
     is_own = states.is_own(state.base)
     is_known, until = is_own and all(highest.get(name, 0) >= last for name, last in restored.items()), state.moment
     if restored and not (is_known and state.base.lineage == status["lineage"]):
-        with suppress(CommandError, NoMoment, NoBackup, NoSpace, PlaceError, OSError):
+        with suppress(CommandError, NoMoment, NoBackup, NoSpace, UnusableKey, PlaceError, OSError):
             until, is_known = states.replay_rest(state, ready.path.parent, note), is_own
     keep_counters(ready.path, highest)
     if restored and not is_known:

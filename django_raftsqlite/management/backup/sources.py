@@ -3,15 +3,36 @@
 from __future__ import annotations
 
 import shlex
+from argparse import ArgumentParser, ArgumentTypeError
 from pathlib import Path
 
 from django.core.management.base import CommandError
 
 from ...backups.manifest import SUFFIX
 from ...backups.places import Folder, Place, storage_place
+from ...common.encryption import KeyFile
 from ...node.log.archive_segments import ROOT
 from ...sqlite.file.recognition import explain_non_database
 from ..context import Context
+
+
+def add_key(parser: ArgumentParser) -> None:
+    """Add ``--key``."""
+
+    def path(text: str) -> str:
+        if "AGE-SECRET-KEY-" in text.upper():
+            raise ArgumentTypeError("name the key's file, not the key itself")
+        return text
+
+    parser.add_argument(
+        "--key", type=path, metavar="FILE", help="the key of encrypted backups; default: the archive's"
+    )
+
+
+def key_for(context: Context) -> KeyFile:
+    """Return the keys that ``--key`` names, or else those of the settings."""
+    named = context.options.get("key")
+    return KeyFile(Path(named).absolute()) if named else context.config.backup_key
 
 
 def source(context: Context) -> tuple[Place, str | None]:

@@ -20,12 +20,13 @@ from ...backups.moments import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
 from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
+from ...common.encryption import UnusableKey
 from ...common.wording import seconds
 from ...node.registry import hosted_status, open_node
 from ...node.status_types import NodeStatus
 from ..context import Context
 from .backups import owner_for, progress_for
-from .sources import archive_beside, source
+from .sources import archive_beside, key_for, source
 
 ID_LENGTH = 8
 """How many digits of a backup's origin are shown for ``--from``."""
@@ -150,7 +151,11 @@ class States:
         kept = self._kept()
         if kept is None or state.base.archive is None:
             return
-        end = kept.log_of(state.base.archive).end()
+        try:
+            end = kept.log_of(state.base.archive).end()
+        except UnusableKey as error:
+            self.cluster.command.stderr.write(f"Warning: the archive may have later writes than this state: {error}.")
+            return
         if end.last > state.index:
             way = f"--to {written(time_of(end.clock))} restores them" if end.clock else "the last ones are unreadable"
             self.cluster.inform(
@@ -185,7 +190,9 @@ class States:
         named = self.name is not None or bool(self.picked)
         live = any(map(self.is_own, self.backups)) or not (named or owner.empty)
         current = owner.archive if live and self.cluster.config.archive is not None else None
-        return Kept(self.place, self.backups, archive, owner.left, current, owner.without_aborts)
+        return Kept(
+            self.place, self.backups, archive, owner.left, current, owner.without_aborts, key_for(self.cluster)
+        )
 
     def _wait_for_archive(self, kept: Kept, target: Target) -> bool:
         """Wait for the entries of the moment that a running node has and the archive lacks. Raises CommandError.
@@ -219,7 +226,7 @@ class States:
 
     def _fetch_backup(self, manifest: Manifest, path: Path) -> State:
         try:
-            fetch_backup(self.place, manifest, progress_for(self.cluster), path)
+            fetch_backup(self.place, manifest, progress_for(self.cluster), path, key_for(self.cluster))
         except DamagedBackup as error:
             return self._replace_damaged(error, path)
         what = f"{manifest.file}, taken {manifest.time} at log index {manifest.index}"

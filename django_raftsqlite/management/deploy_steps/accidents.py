@@ -30,6 +30,7 @@ class Accidents:
         old, new = self._state["secrets"], self._release.secrets()
         harm = [f"drop {name}" for name in old if name not in new and not name.endswith((".pem", ".key"))]
         harm += [f"bring back an earlier {name}" for name in new if new[name] in self._state.get("retired", ())]
+        harm += ["drop a key that earlier backups need"] * self._release.drops_backup_key()
         if harm:
             self._refuse("--secrets", f"this checkout would {', '.join(harm)}. Get a current copy of the secrets")
 

@@ -36,7 +36,7 @@ HASHED = re.compile(r"[.-]([0-9a-f]{8,}|(?=\w*[0-9A-Z])[\w-]{8})\.")
 class Release:
     """The staged release for the machine of ``plan``. Raises Failure.
 
-    A checkout may lack the secrets: ``environment``, the key and the certificates. The installed ones then stay.
+    A checkout may lack the secrets: ``environment``, the keys and the certificates. The installed ones then stay.
     """
 
     def __init__(self, plan: dict[str, Any], state: State) -> None:
@@ -44,6 +44,7 @@ class Release:
         self.project = Path("/srv", self._name)
         self.environment = Path("/etc", self._name, "environment")
         self.certificate = self.environment.with_name(f"{self._stem}.pem")
+        self._backup_key = plan.get("backup_key")
         self.marker = self.environment.with_name("release")
         self.unit = Path("/etc/systemd/system", f"{self._name}.service")
         self.manage = Path("/usr/local/bin", f"{self._name}-manage")
@@ -131,6 +132,22 @@ class Release:
             if not name.startswith(("RAFTSQLITE_", "RAFT_RELEASE_", "MACHINE_"))  # these follow the list of machines
         }
 
+    def drops_backup_key(self) -> bool:
+        """Return whether the staged file of backup keys lacks a key that is installed."""
+        if not (name := self._backup_key) or not (staged := STAGE / "shared" / name).exists():
+            return False
+        installed = re.findall(r"AGE-SECRET-KEY-\w+", text_of(self.environment.with_name(name)))
+        return not {*installed} <= {*map(str.strip, text_of(staged).splitlines())}
+
+    def _backup_keys(self) -> dict[Path, File]:
+        if not self._backup_key:
+            return {}
+        path = self.environment.with_name(self._backup_key)
+        for source in (STAGE / "shared" / path.name, path):
+            if source.exists():
+                return {path: File(source, 0o600, owned_by_service=True)}
+        raise Failure(f"this machine needs {path.name}: put your copy of that key beside deploy.sh")
+
     def _credentials(self) -> dict[Path, File]:
         key = self.certificate.with_suffix(".key")
         paths = [key.with_name("authority.pem"), key, self.certificate]
@@ -138,7 +155,7 @@ class Release:
         sources = staged if any(path.exists() for path in staged) else paths
         if missing := [f"{self._stem}/{path.name}" for path in sources if not path.exists()]:
             raise Failure(f"this machine needs {', '.join(missing)}: deploy from a checkout that has the secrets")
-        return {
+        return self._backup_keys() | {
             path: File(source, 0o600, owned_by_service=True) if path == key else File(source)
             for path, source in zip(paths, sources, strict=True)
         }

@@ -14,9 +14,10 @@ from pathlib import Path
 from django.core.management.base import CommandError
 
 from ...common import files
+from ...common.encryption import KeyFile, UnusableKey, new_key
 from ...common.wording import listed
 from .certificates import AUTHORITY_DAYS, MEMBER_DAYS, file_stem, init_authority, issue_certificate
-from .site_plan import BODY_LIMIT, STATIC_URL, Plan, checked_host
+from .site_plan import BACKUP_KEY, BODY_LIMIT, STATIC_URL, Plan, checked_host
 
 RECORD = "site.json"
 """The plan, and a digest of each file as it was written."""
@@ -43,6 +44,7 @@ class SiteFolder:
                 int(record.get("body_limit", BODY_LIMIT)),
                 tuple(record.get("beside", ())),
                 record.get("static_url", STATIC_URL),
+                bool(record.get("encrypts")),
             )
             self._digests = dict(record["digests"])
         except FileNotFoundError:
@@ -71,12 +73,31 @@ class SiteFolder:
                 self._write_certificates(plan)
                 notes = [note for name, text in texts.items() if (note := self._update(name, text))]
                 notes += self._notes_on_own_files(plan)
+                notes += self._write_backup_key() if plan.encrypts else ()
                 self._put(self.path / RECORD, json.dumps({**asdict(plan), "digests": self._digests}, indent=2) + "\n")
                 self._undo.pop_all()
         except OSError as error:
             where = error.filename or self.path
             raise CommandError(f"{where} cannot be written: {error.strerror}. Nothing was changed.") from error
+        except UnusableKey as error:
+            raise CommandError(f"{error}. Nothing was changed.") from error
         return notes
+
+    def _write_backup_key(self) -> Iterator[str]:
+        """Make the site's first key, and yield a note. A lost key is not replaced, since the backups need it."""
+        path = self.path / BACKUP_KEY
+        if path.exists():
+            KeyFile(path).public_keys()
+        elif self.plan is not None and self.plan.encrypts:
+            yield f"{path} is missing. A new machine needs it: put your copy there before you deploy."
+        else:
+            self._put(path, new_key())
+            files.sync(path)
+            yield (
+                f"{path} is a new key, which encrypts the backups. Keep a copy away from the machines, as in a "
+                "password manager: without it, no backup can be restored. The machines need pyrage in "
+                "requirements.txt."
+            )
 
     def _notes_on_own_files(self, plan: Plan) -> Iterator[str]:
         """Name the files that count for one machine only, which 0.2.0 wrote for every machine."""
@@ -130,7 +151,9 @@ class SiteFolder:
         return None
 
     def _put(self, path: Path, text: str) -> None:
-        mode = 0o600 if path.name.startswith("environment") else 0o755 if path.suffix == ".sh" else 0o644
+        mode = (
+            0o600 if path.name.startswith(("environment", BACKUP_KEY)) else 0o755 if path.suffix == ".sh" else 0o644
+        )
         if path.exists():
             self._undo.callback(_put_back, path, path.read_bytes())
         else:

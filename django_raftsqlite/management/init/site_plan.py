@@ -25,6 +25,7 @@ RAFT_PORT = 7100
 WEB_PORT = 8000
 BODY_LIMIT = 101 * 2**20
 STATIC_URL = "/static/"
+BACKUP_KEY = "backups.age.key"
 GITIGNORE = """# Commit this directory, except for the secrets. A deploy without them keeps those on the machines.
 *environment*
 *.key*
@@ -85,6 +86,7 @@ class Plan:
 
     ``label`` tells the site from others on a load balancer, ``domains`` are the names under which visitors reach it,
     and ``body_limit`` is the largest request in bytes. ``beside`` has the folders of its HAProxy's other sites.
+    ``encrypts`` says that the machines get the folder's key for their backups.
     """
 
     name: str
@@ -95,6 +97,7 @@ class Plan:
     body_limit: int = BODY_LIMIT
     beside: tuple[str, ...] = ()
     static_url: str = STATIC_URL
+    encrypts: bool = False
 
     def files(self, project: Project, others: Sequence[Plan] = ()) -> dict[str, str]:
         """Return the text of each file, by its path in the output folder. ``others`` are the sites of ``beside``."""
@@ -133,6 +136,8 @@ class Plan:
         own = f"/etc/{self.name}/{file_stem(host)}"
         tls = {"certificate": f"{own}.pem", "key": f"{own}.key", "authority": f"/etc/{self.name}/authority.pem"}
         archive = {} if self.archive is None else {"archive": {"storage": self.archive}}
+        if self.encrypts:
+            archive.setdefault("archive", {})["key"] = f"/etc/{self.name}/{BACKUP_KEY}"
         options = {"node": with_port(host, RAFT_PORT), **members, "tls": tls, "host": False, **archive}
         databases = {DEFAULT_DB_ALIAS: {"NAME": f"/var/lib/{self.name}/db.sqlite3", "OPTIONS": options}}
         for alias in project.followers:
@@ -157,6 +162,7 @@ class Plan:
             "port": RAFT_PORT,
             "folders": project.folders,
             "archive": project.archive_folder,
+            "backup_key": BACKUP_KEY if self.encrypts else None,
             "web": with_port(host, WEB_PORT),
             "probe": "/raft/readyz?leader",
             "page": "/",

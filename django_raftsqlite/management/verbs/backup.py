@@ -86,6 +86,8 @@ def _back_up(context: Context) -> None:
         progress=progress_for(context),
     )
     context.inform(f"{manifest.file} in {place}: log index {manifest.index}, {manifest.size / 2**20:.1f} MiB")
+    if manifest.key is not None:
+        context.inform(f"It is encrypted for the key {manifest.key} in {context.config.backup_key.path}.")
     if name is not None:
         _try_on_plain_sqlite(context)
     if context.options["keep"] is not None:

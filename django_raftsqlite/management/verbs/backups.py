@@ -80,6 +80,8 @@ def _list(context: Context) -> None:
     for each in found:
         if each.manifest is None:
             context.write(f"{each.name} is not a backup: {each.problem}")
+        elif context.config.backup_key and each.manifest.key is None:
+            context.write(f"{each.name} is not encrypted")
 
 
 def _adopt(context: Context, place: Place, names: Sequence[str]) -> None:

@@ -10,6 +10,7 @@ from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_storage
 from ..backup.drills import MAX_AGE, drill, has_nothing_to_restore
 from ..backup.scope import covered, for_each, tell_left_out
+from ..backup.sources import add_key
 from ..context import Context
 
 
@@ -29,6 +30,7 @@ def add(verbs: Verbs) -> None:
         help="fail if the newest backup is older, such as 26h; default: 2d",
     )
     add_storage(parser)
+    add_key(parser)
     add_database(parser, ARCHIVED)
 
 

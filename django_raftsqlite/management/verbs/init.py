@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from argparse import BooleanOptionalAction
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from django.apps import apps
@@ -27,7 +30,7 @@ from ..arguments import Verbs, add_settings
 from ..context import Context
 from ..init.certificates import require_cryptography
 from ..init.site_folder import NAME, SiteFolder
-from ..init.site_plan import BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan, Project, checked_host, with_port
+from ..init.site_plan import BACKUP_KEY, BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan, Project, checked_host, with_port
 
 
 def add(verbs: Verbs) -> None:
@@ -41,6 +44,11 @@ def add(verbs: Verbs) -> None:
     )
     parser.add_argument(
         "--archive", metavar="ALIAS", help="a key of STORAGES, for the nightly backups and the archive of the log"
+    )
+    parser.add_argument(
+        "--encrypt",
+        action=BooleanOptionalAction,
+        help="make a key that encrypts the backups; default: as before, and for a new archive if pyrage is installed",
     )
     parser.add_argument(
         "--name", help="the name of the service, its user and its directories; default: the project's name"
@@ -111,7 +119,27 @@ def _plan(context: Context, folder: SiteFolder) -> Plan:
     label = re.sub(r"[^A-Za-z0-9]", "_", name if directory in ("machines", name) else f"{name}_{directory}")
     domains = tuple(host.lower() for host in settings.ALLOWED_HOSTS if re.fullmatch(r"[A-Za-z0-9.-]+", host))
     static = re.fullmatch(r"(?!/media/$)(/[A-Za-z0-9_.~-]+)+/", urlsplit(settings.STATIC_URL or "").path)
-    return Plan(name, archive, hosts, label, domains, _body_limit(), beside, static[0] if static else STATIC_URL)
+    plan = Plan(name, archive, hosts, label, domains, _body_limit(), beside, static[0] if static else STATIC_URL)
+    return replace(plan, encrypts=_encrypts(folder, plan, asked=context.options["encrypt"]))
+
+
+def _encrypts(folder: SiteFolder, plan: Plan, *, asked: bool | None) -> bool:
+    """Return whether the machines get the folder's key. A site that has plain backups changes only on request."""
+    before, own = folder.plan, _own_archive()
+    if not (plan.archive or own):
+        if asked:
+            raise CommandError("--encrypt needs backups: add --archive and a key of STORAGES")
+        return False
+    if asked is not None:
+        return asked
+    if before and (before.archive or own):
+        return before.encrypts
+    return "key" not in own and ((folder.path / BACKUP_KEY).exists() or find_spec("pyrage") is not None)
+
+
+def _own_archive() -> dict[str, Any]:
+    """Return the archive that the project's settings have."""
+    return settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive") or {}
 
 
 def _body_limit() -> int:
@@ -153,9 +181,7 @@ def _project(plan: Plan) -> Project:
         if not all(part.isidentifier() for part in value.split(".")):
             raise CommandError(f"{setting} must be a dotted path, as startproject writes it")
     folders = dict(_storage_folders())
-    archive = plan.archive or (settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive") or {}).get(
-        "storage"
-    )
+    archive = plan.archive or _own_archive().get("storage")
     uploads = [path for alias, path in folders.items() if alias != "staticfiles"]
     names = [
         settings.MEDIA_ROOT,
@@ -206,8 +232,10 @@ def _warnings(plan: Plan) -> Iterator[str]:
         yield 'Add path("raft/", include("django_raftsqlite.urls")) to the URLs: the load balancer checks them.'
     if Path(".env").exists():
         yield "deploy.sh does not copy .env. Write the variables that the machines need into the 'environment' file."
-    if plan.archive is None and not settings.DATABASES[DEFAULT_DB_ALIAS].get("OPTIONS", {}).get("archive"):
+    if plan.archive is None and not _own_archive():
         yield "No backups will be taken. Run this again with --archive and a key of STORAGES."
+    elif not plan.encrypts and "key" not in _own_archive():
+        yield "The backups will not be encrypted. To change that, install pyrage, and run this again with --encrypt."
 
 
 def _next_commands(folder: Path, before: Plan | None, plan: Plan) -> Iterator[str]:

@@ -19,6 +19,7 @@ from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, progress_for
 from ..backup.restoring import check_origins, restore
 from ..backup.scope import covered, names_place, tell_left_out, with_data
+from ..backup.sources import add_key
 from ..backup.states import States
 from ..context import Context
 
@@ -60,6 +61,7 @@ def add(verbs: Verbs) -> None:
         help="write a new SQLite file, and leave the cluster alone; a directory gets a file for each database",
     )
     add_storage(parser)
+    add_key(parser)
     add_replacing(parser)
     add_database(parser, ARCHIVED)
 

@@ -10,8 +10,9 @@ from itertools import dropwhile, takewhile, tee
 from typing import Any
 
 from ...common.clock import monotonic
+from ...common.encryption import NO_KEY, OPTION, KeyFile, UnusableKey
 from ...common.interruptions import InternalTimeoutError
-from ...common.protocols import ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
+from ...common.protocols import ARCHIVE_SINCE, ENCRYPTED_ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.storage.motions import Step
@@ -33,7 +34,7 @@ from .archive_segments import (
     folder_of,
     parse_name,
 )
-from .archive_watch import Drills, StorageCheck
+from .archive_watch import Drills, PublicKeys, StorageCheck
 from .compaction import Hold
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -79,6 +80,9 @@ class Archiver:
     write are compared with the node's log, at the first listing and whenever such a segment appears. If the entries
     differ, the leader leaves that archive untouched, and requests a new archive from the last common index on.
 
+    With a ``key``, segments are encrypted, and keep the names of their plain form. A leader that lacks the key of the
+    newest segment neither deletes that segment nor uploads another.
+
     Loop thread. All calls to the storage run on a worker thread.
     """
 
@@ -92,6 +96,7 @@ class Archiver:
         *,
         leader: Leader,
         name: str,
+        key: KeyFile = NO_KEY,
     ) -> None:
         self._driver = driver
         self._member_reports = member_reports
@@ -118,6 +123,7 @@ class Archiver:
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
         self._drills = Drills(driver.config.log.parent)
+        self._key, self._public_keys = key, PublicKeys(key)
         self.archived: int | None = None
         self.gap: int | None = None
         self.problem: str | None = None
@@ -150,7 +156,14 @@ class Archiver:
             "unshared": {each: problem for each, problem in unshared.items() if problem},
             "unset": sorted(reports.keys() - others.keys()),
             "drills": self._drills.newest(others.values()),
+            "keys": self._keys(),
         }
+
+    def _keys(self) -> dict[str, list[str] | str]:
+        """Return the public keys of each member that has an archive, or the error of its key file."""
+        reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
+        keys = {each: report.get("keys", []) for each, report in reports.items() if isinstance(report, dict)}
+        return {**keys, self._driver.config.address: self._public_keys.own()}
 
     def report(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the report that this node sends to the other members.
@@ -159,7 +172,7 @@ class Archiver:
         """
         state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
-        return {**state, **own, "has": self._entry_fetcher.has(view)}
+        return {**state, **own, "has": self._entry_fetcher.has(view), "keys": self._public_keys.own()}
 
     def hold(self, view: RaftView) -> Hold:
         """Return a Hold that protects the entries that are not archived yet from truncation.
@@ -205,8 +218,19 @@ class Archiver:
                 self._leader.leave_archive(archive.name, os.urandom(16), self._parted[1])
         elif self._term != view.term or self._name != archive.name:
             self._inspect_archive(archive, view)
+        elif (obstacle := self._obstacle()) is not None:
+            self._due = now + self._config.interval
+            self._report_problem(obstacle)
         else:
             self._ship(archive, view)
+
+    def _obstacle(self) -> str | None:
+        """Return why a segment can be uploaded neither encrypted nor plain, if that is so."""
+        if self._key and self._applier.state.protocol < ENCRYPTED_ARCHIVE_SINCE:
+            return f"{OPTION} needs the protocol {ENCRYPTED_ARCHIVE_SINCE}: finish the upgrade of all members"
+        if not self._key and any(self._keys().values()):
+            return f"other members have {OPTION}: set it on {self._driver.config.address} too"
+        return None
 
     def _follow(self, view: RaftView) -> None:
         self._term, self._due, self._failures, self._sure = None, 0.0, 0, False
@@ -216,6 +240,8 @@ class Archiver:
         if isinstance(report, dict) and report.get("sure"):
             self.archived, self.gap, self.problem = report["index"], report["gap"], report["problem"]
             self._check.follow(view.leader, report.get("written"))
+        elif isinstance(report, dict) and report.get("problem"):  # the leader cannot even read the archive
+            self.problem = report["problem"]
 
     def _touch(self, path: str) -> None:
         """Check that a file in the storage is readable, by reading the first byte. Worker thread."""
@@ -264,6 +290,11 @@ class Archiver:
                 logger.warning("rewriting the archive's segment %s: %s", name, error)
                 self._opened().delete(name.path(archive.name))
                 continue
+            except UnusableKey as error:
+                raise UnusableKey(
+                    f"{error}. To go on without that key, move {folder_of(archive.name)} out of {self._opened()}, "
+                    "and take a backup"
+                ) from error
             return name
         return None
 
@@ -275,8 +306,11 @@ class Archiver:
             yield from sorted(names, key=lambda each: each.last, reverse=True)
 
     def _read(self, archive: Archive, name: SegmentName) -> list[LogEntry]:
-        with self._opened().open(name.path(archive.name)) as file:
-            return decode_segment(name, archive.name, file.read())
+        return decode_segment(name, archive.name, self._fetch(name.path(archive.name)))
+
+    def _fetch(self, path: str) -> bytes:
+        with self._opened().open(path) as file:
+            return self._key.decrypted(file.read(), path)
 
     def _compare(
         self, archive: Archive, names: Iterable[SegmentName], committed: int, *, since: int = 0
@@ -334,7 +368,7 @@ class Archiver:
             known = self._applier.digests
             self._digests = {index: digest for index, _, _ in found if (digest := known.get(index)) is not None}
         if not entries:
-            self._due = monotonic() + self._config.interval
+            self._due, self.problem = monotonic() + self._config.interval, None
             return
         more, digests = entries[-1][0] < view.commit_index, self._digests
 
@@ -412,14 +446,12 @@ class Archiver:
                 return parted
         self._known = {*there, name}
         if name in there:
-            with store.open(path) as file:
-                if file.read() == data:
-                    return None
+            if self._fetch(path) == data:
+                return None
             store.delete(path)
-        store.write(path, io.BytesIO(data), lambda _: None)
-        with store.open(path) as file:
-            if file.read() != data:
-                raise BadSegment(f"{path} is not what was written")
+        store.write(path, io.BytesIO(self._key.encrypted(data)), lambda _: None)
+        if self._fetch(path) != data:
+            raise BadSegment(f"{path} is not what was written")
         return None
 
     # Helpers ----------------------------------------------------------------------------------------------
@@ -441,9 +473,12 @@ class Archiver:
                 self._failures += 1
                 wait = min(self._config.interval * 2 ** min(self._failures, 16), MAX_RETRY_SECONDS)
                 self._due = monotonic() + wait
-                problem = f"the log cannot be archived: {result}"
-                if problem != self.problem:
-                    logger.error("%s", problem)
-                self.problem = problem
+                self._report_problem(result)
 
         self._worker.run(job, finished)
+
+    def _report_problem(self, cause: object) -> None:
+        problem = f"the log cannot be archived: {cause}"
+        if problem != self.problem:
+            logger.error("%s", problem)
+        self.problem = problem

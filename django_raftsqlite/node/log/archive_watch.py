@@ -1,4 +1,4 @@
-"""Two facts that each member reports: whether it can read the archive, and how its restore tests (drills) ended."""
+"""What each member reports: whether it can read the archive, its keys, and how its restore tests (drills) ended."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ...common.clock import monotonic
+from ...common.encryption import KeyFile, UnusableKey
 from ..threads import Stopped, Worker
 
 CHECK_INTERVAL_SECONDS = 60.0
@@ -15,7 +16,7 @@ CHECK_INTERVAL_SECONDS = 60.0
 RETRY_SECONDS = 2.0
 """The first delay before a failed check is repeated. A check may fail just because the segment was pruned."""
 READ_INTERVAL_SECONDS = 5.0
-"""The time for which the drills' outcomes are cached before the files are read again."""
+"""The time for which the drills' outcomes and the public keys are cached before the files are read again."""
 
 
 class StorageCheck:
@@ -58,6 +59,25 @@ class StorageCheck:
         else:
             self._found, self._failures, self.problem = segment, 0, None
             self._due = monotonic() + CHECK_INTERVAL_SECONDS
+
+
+class PublicKeys:
+    """The public keys of this machine's backup key. Loop thread."""
+
+    def __init__(self, key: KeyFile) -> None:
+        self._key = key
+        self._due = 0.0
+        self._known: list[str] | str = []
+
+    def own(self) -> list[str] | str:
+        """Return the keys, or the reason why their file cannot be used."""
+        if self._key and monotonic() >= self._due:
+            self._due = monotonic() + READ_INTERVAL_SECONDS
+            try:
+                self._known = self._key.public_keys()
+            except UnusableKey as error:
+                self._known = str(error)
+        return self._known
 
 
 class Drills:

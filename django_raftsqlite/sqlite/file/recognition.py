@@ -6,6 +6,8 @@ import os
 import urllib.parse
 from pathlib import Path
 
+from ...common.encryption import MAGIC
+
 SQLITE = b"SQLite format 3\0"
 _ARCHIVES = (
     (b"\x1f\x8b", "gunzip"),
@@ -29,6 +31,8 @@ def explain_non_database(path: Path) -> str | None:
         if size % (65536 if page_size == 1 else page_size or 1):
             return f"{path} is truncated in the middle of a page: copy it again"
         return None
+    if head.startswith(MAGIC):
+        return f"{path} is encrypted: use manage.py raft restore, or decrypt it first (age -d -i KEY)"
     return f"{path} is {_kind(head, path)}"
 
 

@@ -259,3 +259,27 @@ def test_systemd_accepts_the_unit_whatever_the_folder_of_a_storage_is_called(fol
     )
     assert [line for line in done.stderr.splitlines() if "shop" in line] == []
     assert done.returncode == 0
+
+
+def test_a_new_site_gets_a_backup_key_that_is_never_replaced(folder: Path) -> None:
+    assert "Keep a copy away from the machines" in init("10.0.0.1", "--archive", "default")
+    key = folder / "backups.age.key"
+    assert key.stat().st_mode & 0o777 == 0o600
+    assert node_of(folder / "10.0.0.1").backup_key.path.name == key.name
+    secret = key.read_text()
+    key.unlink()  # as in a checkout without the secrets
+    assert "put your copy there" in init("10.0.0.1", "10.0.0.2")
+    assert not key.exists()
+    shutil.rmtree(folder)  # all is lost, but for the copy
+    folder.mkdir()
+    key.write_text(secret)
+    init("10.0.0.3", "--archive", "default", "--replace")
+    assert key.read_text() == secret and node_of(folder / "10.0.0.3").backup_key
+
+
+def test_a_site_with_plain_backups_gets_a_key_only_on_request(folder: Path) -> None:
+    init("10.0.0.1", "--archive", "default", "--no-encrypt")
+    assert "will not be encrypted" in init("10.0.0.1", "--archive", "default")
+    assert not node_of(folder / "10.0.0.1").backup_key
+    init("10.0.0.1", "--encrypt")
+    assert node_of(folder / "10.0.0.1").backup_key

@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from django_raftsqlite.common.encryption import MAGIC, NO_KEY, KeyFile, new_key
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.integrity.divergence import Digests
@@ -138,7 +139,7 @@ class Member:
     motions = ()
     config = SimpleNamespace(address="me", log=Path("/nonexistent/log"))
 
-    def __init__(self, store: MemoryStore, log: FakeLog) -> None:
+    def __init__(self, store: MemoryStore, log: FakeLog, key: KeyFile = NO_KEY) -> None:
         self.log = log
         self.jobs: list[Callable[[], None]] = []
         self.archive: Archive | None = Archive(NAME, BEGUN)
@@ -158,7 +159,14 @@ class Member:
         reports = SimpleNamespace(recent=lambda: self.heard, of_leader=lambda: {"archive": self.said})
         self.missing = EntryFetcher("me", self, reports)
         self.archiver = Archiver(
-            ArchiveConfig(lambda: store, 10.0, 1000), self, reports, self, self.missing, leader=leader, name="test"
+            ArchiveConfig(lambda: store, 10.0, 1000),
+            self,
+            reports,
+            self,
+            self.missing,
+            leader=leader,
+            name="test",
+            key=key,
         )
         self.archiver._worker.run = self._later  # type: ignore[method-assign]
 
@@ -789,3 +797,62 @@ class TestCopiesOfTheDatabase:
         copy.role, copy.term = "leader", 3
         copy.tick(times=3)
         assert (len(copy.left), copy.archiver.archived) == (asked, 10)
+
+
+def key_at(path: Path) -> KeyFile:
+    path.write_text(new_key())
+    return KeyFile(path)
+
+
+@pytest.mark.parametrize("fault", ["none", "other", "missing"])
+def test_a_leader_without_the_archives_key_deletes_nothing_and_uploads_nothing(fault, store, clock, tmp_path) -> None:
+    first = Member(store, FakeLog(), key_at(tmp_path / "right"))
+    first.log.add(10)
+    first.tick(times=3)
+    before = dict(store.files)
+    key = {"none": NO_KEY, "other": key_at(tmp_path / "other"), "missing": KeyFile(tmp_path / "missing")}[fault]
+    second = Member(store, first.log, key)
+    second.log.add(5)
+    second.tick(times=3)
+    assert store.files == before != {}
+    assert str(key.path or '["archive"]["key"]') in second.archiver.problem
+    first.role, first.said = "follower", second.archiver.report(second.view())
+    first.tick()
+    assert first.archiver.problem == second.archiver.problem
+    if fault == "none":
+        store.files.clear()  # as the message advises
+    else:
+        key.path.write_text(new_key() + (tmp_path / "right").read_text())
+    clock.now += 100
+    second.tick(times=3)
+    assert (second.archiver.problem, second.archiver.archived) == (None, 15)
+
+
+def test_a_half_written_encrypted_segment_is_written_again_wherever_it_ends(store, clock, tmp_path) -> None:
+    key, log = key_at(tmp_path / "key"), FakeLog()
+    log.add(10)
+    Member(store, log, key).tick(times=3)
+    ((path, whole),) = store.files.items()
+    for size in range(len(whole)):
+        store.files[path] = whole[:size]
+        Member(store, log, key).tick(times=3)
+        assert key.decrypted(store.files[path], path) == key.decrypted(whole, path) != b""
+
+
+def test_nothing_is_uploaded_while_a_member_would_take_encryption_for_damage(store, clock, tmp_path) -> None:
+    member = Member(store, FakeLog(), key_at(tmp_path / "key"))
+    member.state.protocol = 8
+    member.log.add(10)
+    member.tick(times=3)
+    assert not store.files and "finish the upgrade" in member.archiver.problem
+    member.state.protocol = 9
+    clock.now += 11
+    member.tick(times=3)
+    assert [data.startswith(MAGIC) for data in store.files.values()] == [True]
+
+
+def test_a_leader_uploads_nothing_plain_while_another_member_has_a_key(member, store) -> None:
+    member.heard["other"] = {"archive": {"keys": ["age1other"]}}
+    member.log.add(10)
+    member.tick(times=3)
+    assert not store.files and "set it on me too" in member.archiver.problem

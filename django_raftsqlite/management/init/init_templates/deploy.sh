@@ -79,7 +79,7 @@ trap 'exit 1' HUP INT TERM
 
 mkdir "$work/shared"
 cp -RL "$here/deploy_steps" "$here/{{name}}.service" "$work/shared"
-[ ! -e "$here/environment" ] || cp "$here/environment" "$work/shared"
+for secret in environment backups.age.key; do [ ! -e "$here/$secret" ] || cp "$here/$secret" "$work/shared"; done
 excluded >"$work/shared/exclude"
 git ls-files -z --others --ignored --exclude-standard -- '*.py' >"$work/shared/ignored" 2>/dev/null ||
   [ ! -e .git ] || echo "git does not work here, so files that it ignores are shipped unchecked."

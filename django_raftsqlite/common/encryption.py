@@ -1,0 +1,166 @@
+"""The encryption of backups and of the archive in the age format (https://age-encryption.org), by pyrage.
+
+Only pyrage's functions for streams are used. The others hold the interpreter's lock until they end, which would delay
+heartbeats.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from .files import text_of
+
+MAGIC = b"age-encryption.org/"
+OPTION = 'OPTIONS["archive"]["key"]'
+LARGEST_KEY_FILE = 1024 * 1024
+
+_END_OF_HEADER = re.compile(rb"\n--- [A-Za-z0-9+/]{43}\n.{16}", re.DOTALL)  # its MAC, and the payload's nonce
+
+Read = Callable[[int], bytes]
+Write = Callable[[bytes], object]
+
+
+class UnusableKey(Exception):
+    """The key is missing or wrong, so the encrypted file may well be intact. The message holds no secret."""
+
+
+class Undecryptable(ValueError):
+    """pyrage has rejected the data."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyFile:
+    """A file of age identities, or none. The first one encrypts, and all of them decrypt.
+
+    Each use reads the file again, so a rotation needs no restart. Any thread may use it. Raises UnusableKey.
+    """
+
+    path: Path | None = None
+
+    def __bool__(self) -> bool:
+        return self.path is not None
+
+    def public_keys(self) -> list[str]:
+        """Return the public key of each identity."""
+        return [str(identity.to_public()) for identity in self._identities()]
+
+    def require(self, public_key: str, what: str) -> None:
+        """Check that the file has the identity of a public key, for which ``what`` is encrypted."""
+        if public_key not in self.public_keys():
+            raise self._lacks(f"{what} is encrypted for the key {public_key}")
+
+    def encrypt(self, read: Read, write: Write) -> str:
+        """Encrypt a stream, and return the public key that was used."""
+        recipient = self._identities()[0].to_public()
+        _Streams(read, write).run(_pyrage().encrypt_io, [recipient])
+        return str(recipient)
+
+    def decrypt(self, read: Read, write: Write) -> None:
+        """Decrypt a stream. Raises Undecryptable, for a truncated stream only after most of it was written."""
+        _Streams(read, write).run(_pyrage().decrypt_io, self._identities())
+
+    def encrypted(self, data: bytes) -> bytes:
+        """Return a small file as it is to be stored, which is unchanged without a key."""
+        if not self:
+            return data
+        target = io.BytesIO()
+        self.encrypt(io.BytesIO(data).read, target.write)
+        return target.getvalue()
+
+    def decrypted(self, data: bytes, what: str) -> bytes:
+        """Return the content of the small file ``what``, which may be plain. A damaged file has no content."""
+        if not data.startswith(MAGIC):
+            return data
+        if not self:
+            raise self._lacks(f"{what} is encrypted")
+        target = io.BytesIO()
+        try:
+            self.decrypt(io.BytesIO(data).read, target.write)
+        except Undecryptable as error:
+            # pyrage raises OSError for the payload, which it reads only once a key has opened the header.
+            if isinstance(error.__cause__, OSError) or not _END_OF_HEADER.search(data):
+                return b""
+            raise self._lacks(f"{what} is encrypted for another key, unless its header is damaged") from error
+        return target.getvalue()
+
+    def _lacks(self, problem: str) -> UnusableKey:
+        if not self:
+            return UnusableKey(f"{problem}. Name the key's file in {OPTION}, or give --key to raft restore or drill")
+        return UnusableKey(f"{problem}. Add that key to {self.path}, which has only {', '.join(self.public_keys())}")
+
+    def _identities(self) -> list[Any]:
+        if self.path is None:
+            return []
+        pyrage, found = _pyrage(), []
+        what, advice = f"the backup key {self.path}", "Put your copy of the key there, as age-keygen wrote it"
+        try:
+            with self.path.open("rb") as file:
+                lines = text_of(file.read(LARGEST_KEY_FILE)).splitlines()
+        except (OSError, ValueError) as error:  # the text of a decoding error quotes the file
+            reason = getattr(error, "strerror", "it is not text")
+            raise UnusableKey(f"{what} cannot be read: {reason}. {advice}") from None
+        for number, line in enumerate(map(str.strip, lines), 1):
+            if line and not line.startswith("#"):
+                try:
+                    found.append(pyrage.x25519.Identity.from_str(line))
+                except pyrage.IdentityError:
+                    raise UnusableKey(f"line {number} of {what} is no valid AGE-SECRET-KEY-1. {advice}") from None
+        if not found:
+            raise UnusableKey(f"{what} is empty. {advice}")
+        return found
+
+
+NO_KEY = KeyFile()
+
+
+class _Streams:
+    """The input and output of one call of pyrage, which disguises their exceptions, and drops the last write's."""
+
+    def __init__(self, read: Read, write: Write) -> None:
+        self._read, self._write = read, write
+        self._errors: list[BaseException] = []
+
+    def read(self, size: int) -> bytes:
+        return bytes(self._call(self._read, size))
+
+    def write(self, data: bytes) -> int:
+        self._call(self._write, data)
+        return len(data)
+
+    def flush(self) -> None:
+        """Do nothing: the owner of the output closes it."""
+
+    def _call(self, function: Callable[[Any], Any], argument: object) -> Any:
+        try:
+            return function(argument)
+        except BaseException as error:
+            self._errors.append(error)
+            raise
+
+    def run(self, function: Callable[..., None], keys: list[Any]) -> None:
+        try:
+            function(self, self, keys)
+        except (_pyrage().DecryptError, OSError) as error:
+            raise Undecryptable(str(error).partition("\n")[0]) from error
+        finally:
+            if self._errors:
+                raise self._errors[0] from None
+
+
+def new_key() -> str:
+    """Return the text of a file with a new identity. Raises UnusableKey."""
+    identity = _pyrage().x25519.Identity.generate()
+    return f"# public key: {identity.to_public()}\n{identity}\n"
+
+
+def _pyrage() -> Any:
+    try:
+        import pyrage  # noqa: PLC0415 - an extra
+    except ImportError as error:
+        raise UnusableKey("a backup key needs the package pyrage: pip install pyrage") from error
+    return pyrage

@@ -1,0 +1,68 @@
+"""The key of the backups: its file, its option, and the members' comparison."""
+
+from __future__ import annotations
+
+import errno
+import io
+import sys
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
+from django_raftsqlite.configuration import configure
+from django_raftsqlite.verdict import _of_keys
+
+TEXT = new_key()
+PUBLIC, SECRET = TEXT.split()[-2:]
+
+
+@pytest.fixture
+def key(tmp_path):
+    (tmp_path / "key").write_text(TEXT)
+    return KeyFile(tmp_path / "key")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_key_works_as_editors_save_it(key, encoding):
+    key.path.write_bytes(f"\r\n# mine\r\n  {SECRET} \r\n".encode(encoding))
+    assert key.public_keys() == [PUBLIC]
+
+
+@pytest.mark.parametrize("text", ["", PUBLIC, SECRET[:-1], f"\xff{SECRET}"], ids=["empty", "public", "cut", "binary"])
+def test_an_unusable_key_is_named_and_not_quoted(key, text):
+    key.path.write_bytes(text.encode("latin-1"))
+    with pytest.raises(UnusableKey, match=str(key.path)) as caught:
+        key.encrypted(b"rows")
+    assert SECRET[20:40] not in str(caught.value)
+
+
+def test_without_pyrage_the_error_says_what_to_install(key, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pyrage", None)
+    with pytest.raises(UnusableKey, match="pip install pyrage"):
+        key.encrypted(b"rows")
+
+
+@pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), KeyboardInterrupt()])
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_a_failed_write_is_neither_dropped_nor_taken_for_damage(key, error, size):
+    def write(_block):
+        raise error
+
+    for run, data in ((key.encrypt, bytes(size)), (key.decrypt, key.encrypted(bytes(size)))):
+        with pytest.raises(type(error)):
+            run(io.BytesIO(data).read, write)
+
+
+@pytest.mark.parametrize("value", [None, "", True, SECRET], ids=["None", "empty", "True", "secret"])
+def test_an_option_that_names_no_file_is_refused(value, tmp_path):
+    options = {"archive": {"storage": "default", "key": value}}
+    with pytest.raises(ImproperlyConfigured, match="age-keygen") as caught:
+        configure("default", {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "db", "OPTIONS": options})
+    assert SECRET not in str(caught.value)
+
+
+def test_the_status_names_each_member_that_cannot_read_what_another_writes():
+    keys = {"a": ["new", "old"], "b": ["old", "new"], "c": ["old"], "d": [], "e": "no file"}
+    assert [each.text[0] for each in _of_keys(keys)] == ["c", "d", "e"]
+    assert not list(_of_keys({"a": [], "b": []}))
