@@ -10,12 +10,11 @@ import pytest
 
 from django_raftsqlite import __version__
 from django_raftsqlite.sqlite.replay.row_locks import LEASE_MS, read_holders
-from tests.support.archives import unpacked
+from tests.support.archives import PREVIOUS, unpacked
 from tests.support.deadlines import scaled
 from tests.support.marks import soak
 
 from .cluster import ROOT, TESTPROJECT, until_accepted, wait_until
-from .test_rolling_upgrade import PREVIOUS
 
 SELL = "UPDATE ticket SET sold = sold + 1 RETURNING sold"
 NOT_COMMITTED = {"TransactionConflict", "Unavailable", "HostLost", "LeaseTimeout"}

@@ -8,15 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.archives import unpacked
+from tests.support.archives import PREVIOUS, unpacked
 from tests.support.deadlines import scaled
 from tests.support.setups import POSTGRESQL
 
 from .cluster import ClusterNode, RemoteError, check_files, wait_until
 from .conftest import NewCluster
 from .migrating import Project, finish, prices
-
-FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 PAUSE = """
 import os, pathlib, time
@@ -135,8 +133,7 @@ def test_a_rebuild_is_all_or_nothing_if_the_leader_is_killed_after_the_drop(new_
 
 def test_members_of_the_previous_release_apply_changes_in_place(new_cluster: NewCluster, project) -> None:
     cluster = new_cluster(election_timeout=1, timeout=30)
-    (wheel,) = FIXTURES.glob("format9/*.whl")
-    older = [project.start(node, "raft", "node", release=unpacked(wheel)) for node in cluster.nodes[1:]]
+    older = [project.start(node, "raft", "node", release=unpacked(PREVIOUS)) for node in cluster.nodes[1:]]
     cluster[0].start()
     project.add(f'migrations.RunSQL("{prices(2000)}")')  # so many that a default is not written into them
     project.add(

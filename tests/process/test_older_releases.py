@@ -21,7 +21,7 @@ from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
 from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_COLLATION, WITH_FUNCTION
-from tests.support.archives import extract_all, unpacked
+from tests.support.archives import PREVIOUS, extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
@@ -34,7 +34,6 @@ PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
 (EIGHTH,) = FIXTURES.glob("format8/*.whl")
-(PREVIOUS,) = FIXTURES.glob("format9/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 
@@ -305,7 +304,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, EIGHTH) for number in range(3)]  # the last release with an older protocol
+    nodes = [node(number, EIGHTH) for number in range(3)]  # the oldest release that can connect
     for each in nodes:
         each.ready()
     expected = EXPECTED["format4"]["three"]
@@ -328,7 +327,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
 
 
 def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, start: Callable[..., Node]) -> None:
-    """The first release, however, refuses a node's files and leaves them whole."""
+    """Once all are upgraded, older releases refuse a node's files and leave them whole."""
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
 
     def node(number: int, release: Path) -> Node:
@@ -339,7 +338,7 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
     for each in nodes:
         each.ready().run("CREATE TABLE IF NOT EXISTS t (n)")
     written: list[list[int]] = []
-    for release, number in [*itertools.product((PRESENT, PREVIOUS), range(3)), (PRESENT, 0)]:
+    for release, number in [*itertools.product((PRESENT, PREVIOUS, PRESENT), range(2)), (PRESENT, 2)]:
         writer = nodes[number - 1]
         for _ in range(100):
             written.append([len(written)])
@@ -353,7 +352,7 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
     )
     nodes[0].run("DELETE FROM t WHERE false")
     nodes[0].kill()
-    assert node(0, FIRST).exit_status() == 1
+    assert [node(0, release).exit_status() for release in (FIRST, PREVIOUS)] == [1, 1]
     nodes[0] = node(0, PRESENT).ready()
     for each in nodes:
         each.run("DELETE FROM t WHERE false")
@@ -364,14 +363,14 @@ def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: 
     """As docs/upgrading.md says: empty directories, the old release, and a restore."""
     site, backup = tmp_path / "site", str(tmp_path / "back.sqlite3")
     site.mkdir()
-    run_site(EIGHTH, site, [], ["CREATE TABLE t (n)", "INSERT INTO t VALUES (1)"])
+    run_site(PREVIOUS, site, [], ["CREATE TABLE t (n)", "INSERT INTO t VALUES (1)"])
     run_site(PRESENT, site, [], ["INSERT INTO t VALUES (2)"])
     run_site(PRESENT, site, [["raft", "backup", backup]], [])
     (site / "aside").mkdir()
     for path in site.glob("db.sqlite3*"):
         path.rename(site / "aside" / path.name)
     commands = [["raft", "restore", backup, "--yes"], ["raft", "backup"], ["raft", "drill"]]
-    assert "[[1], [2]]" in run_site(EIGHTH, site, commands, ["SELECT n FROM t"])[-1]
+    assert "[[1], [2]]" in run_site(PREVIOUS, site, commands, ["SELECT n FROM t"])[-1]
 
 
 def status_of(release: Path, folder: Path) -> str:

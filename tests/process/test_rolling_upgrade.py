@@ -15,6 +15,7 @@ import pytest
 from django_raftsqlite import __version__
 from django_raftsqlite.common.protocols import NEWEST
 from tests.support import setups
+from tests.support.archives import PREVIOUS
 from tests.support.deadlines import scaled
 from tests.support.marks import soak
 from tests.support.nodes import eventually
@@ -25,7 +26,6 @@ from .upgraded_site import DEADLINE, Machine, pip
 ROOT = Path(__file__).parents[2]
 FIRST = ROOT / "tests/fixtures/format1/django_raftsqlite-0.1.0-py3-none-any.whl"
 FIFTH = ROOT / "tests/fixtures/format7/django_raftsqlite-0.5.0-py3-none-any.whl"
-PREVIOUS = ROOT / "tests/fixtures/format9/django_raftsqlite-0.7.0-py3-none-any.whl"
 REGISTRAR = "shop.sql.register"
 UNFINISHED = "an upgrade is unfinished"
 
@@ -101,11 +101,11 @@ def see_writes(acknowledged: dict[Machine, list[str]], machines: list[Machine]) 
     eventually(lambda: all(len(acknowledged[each]) >= wanted[each] for each in machines), "they write", DEADLINE)
 
 
-def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], version: str) -> int:
-    """Install a version on one machine after the other. Return the orders of a job that ran across the change."""
+def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], version: str, count: int) -> int:
+    """Install a version on ``count`` machines in turn. Return the orders of a job that ran across the change."""
     machines = low, middle, high = list(acknowledged)
     # In this order a changed node dials an unchanged one, and is dialled by one, whichever node leads.
-    waiting, worker = [middle, low, high], None
+    waiting, worker = [middle, low, high][:count], None
     while waiting:
         leader = waiting[0].status()["leader"]
         machine = min(waiting, key=lambda each: each.address == leader)
@@ -126,7 +126,8 @@ def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], vers
             newer = machine if version == __version__ else waiting[0]
             eventually(lambda newer=newer: UNFINISHED in newer.run("raft", "status"), "the status says so", DEADLINE)
         see_writes(acknowledged, machines)
-    eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
+    if count == len(machines):
+        eventually(lambda: low.status()["protocol"]["used"] == NEWEST, "the newest protocol is used", DEADLINE)
     return worker.finish_job()
 
 
@@ -151,16 +152,19 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
 
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
-        saved = roll(acknowledged, upgrade, __version__)
+        # The way back is open until the last machine is upgraded, which switches the protocol.
+        saved = roll(acknowledged, upgrade, __version__, count=2)
+        low.run("raft", "backup", "newer.sqlite3")
+        saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1], count=2)
+        check_indexes()
+        low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
+
+        saved += roll(acknowledged, upgrade, __version__, count=3)
         assert all(code_in(machine.packages) == code_in(ROOT) for machine in machines)
         assert "The index" not in low.run("raft", "status")  # migrate would build it, and so hide the fault
         low.run("migrate")
         check_indexes()
         assert UNFINISHED not in low.run("raft", "status")
-        low.run("raft", "backup", "newer.sqlite3")
-        saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1])
-        check_indexes()
-        low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
 
     assert not any("a wrong answer" in machine.log() for machine in machines)
     low.run("raft", "verify")

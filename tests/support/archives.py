@@ -9,6 +9,9 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
+PREVIOUS = Path(__file__).parents[1] / "fixtures/format9/django_raftsqlite-0.8.0-py3-none-any.whl"
+"""The release from which a running cluster upgrades."""
+
 
 def extract_all(archive: tarfile.TarFile, folder: Path | str) -> None:
     """Extract all files into a folder. Python has the filter for unsafe members only since 3.11.4."""
