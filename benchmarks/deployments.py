@@ -58,7 +58,7 @@ class Round:
 
     ``times`` are the seconds of each successful request, by view. ``processor`` is the processor time of all hosts.
     ``lease`` is the mean time for which a transaction of the leader's host held the write lease.
-    ``entries`` is the number of new log entries.
+    ``entries`` is the number of new log entries. ``node`` is the processor time of the busiest host's database.
     """
 
     seconds: float
@@ -67,6 +67,7 @@ class Round:
     processor: float
     lease: float | None
     entries: float = 0
+    node: float = 0
 
     @property
     def requests(self) -> int:
@@ -119,11 +120,19 @@ class Deployment:
 
     def measure(self, mix: str, seconds: float) -> Round:
         """Let the visitors of a mix ask for ``seconds``."""
-        totals, used, began = self._totals(), sum(self.used()), time.monotonic()
+        totals, before, began = self._totals(), self.used(), time.monotonic()
         times, failures = visitors.visit(self._servers, visitors.MIXES[mix], self._cookies, seconds)
-        took, used = time.monotonic() - began, sum(self.used()) - used
+        took = time.monotonic() - began
+        used = [now - then for now, then in zip(self.used(), before, strict=True)]
         held, turns, entries = (now - then for now, then in zip(self._totals(), totals, strict=True))
-        return Round(took, times, failures, used, held / turns if turns else None, entries)
+        lease = held / turns if turns else None
+        return Round(took, times, failures, sum(used), lease, entries, max(used[: len(HOSTS)]))
+
+    def audit(self) -> None:
+        """Fail unless the stock of every product matches its orders, on every host."""
+        wrong = [self._get_json(host, "audit") for host in HOSTS]
+        if any(wrong):
+            raise RuntimeError(f"{self.name}: the stock does not match the orders. Wrong products by host: {wrong}")
 
     def used(self) -> list[float]:
         """Return the processor seconds so far of each host's database, and then of each host's web server."""
@@ -220,8 +229,11 @@ class Deployment:
     def _totals(self) -> list[float]:
         if self._options is None:
             return [0, 0, 0]
-        totals: list[float] = json.loads(visitors.get(self._servers[0], "totals").partition(b"\r\n\r\n")[2])
+        totals: list[float] = self._get_json(0, "totals")
         return totals
+
+    def _get_json(self, host: int, view: str) -> Any:
+        return json.loads(visitors.get(self._servers[host], view).partition(b"\r\n\r\n")[2])
 
 
 def python_path(name: str, parent: Path) -> str:

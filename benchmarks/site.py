@@ -6,6 +6,7 @@ With --real, the site is that of :mod:`benchmarks.real`.
 The hosts are network namespaces, so this needs root, iproute2 and a C compiler.
 The contenders take turns within each round, so that the machine's noise hits all alike. Everything shares this
 machine, the visitors too. The exit status is 1 with --strict if a target was missed.
+A run fails if the stock does not match the orders afterwards.
 """
 
 from __future__ import annotations
@@ -41,15 +42,16 @@ MAIN = (POSTGRESQL, POSTGRESQL_SETUP, SQLITE_SETUP)
 RACES = {
     ("browse", "shop", "rush", "alone"): (*MAIN, "local", "request", "leader"),
     ("waiting", "locked"): (POSTGRESQL, POSTGRESQL_SETUP, "local", "concurrent", "read-committed"),
+    ("cores-12", "cores-48"): (POSTGRESQL, POSTGRESQL_SETUP),
     tuple(REAL_MIXES): MAIN,
 }
 """The contenders in each group of mixes, unless the command line names others."""
 IDLE_LIMIT = 2.0
 LEGEND = """\
 "ratio" is the rate relative to PostgreSQL's in the same round. Times are in milliseconds. "processor" is the time of
-all hosts for one request. A transaction on the leader's host holds the write lease for "lease" ms, so a cluster
-takes at most 1000 / lease of them a second, however many processors it has. "entries" are those that one request
-adds to the log."""
+all hosts for one request, and "node" that of the busiest host's database. A transaction that takes the write lease on
+the leader's host holds it for "lease" ms. A cluster takes at most 1000 / node requests and 1000 / lease such
+transactions a second, however many processors it has. "entries" are those that one request adds to the log."""
 
 
 def main() -> int:
@@ -71,7 +73,7 @@ def main() -> int:
                 peer = (DQLITE,) if options.dqlite and "rush" in mixes else ()
                 measured = race(console, folder, network, options, cases, options.contenders or (*names, *peer))
                 if cases and POSTGRESQL in measured[cases[0]]:
-                    console.print(site_results.summary(measured))
+                    console.print(site_results.summary(measured), soft_wrap=True)
                 results |= measured
             verdicts = site_results.judge(results)
             if options.idle:
@@ -157,6 +159,9 @@ def race(
                     first = number % len(deployments)  # whoever is first meets what the previous case has left
                     for deployment in deployments[first:] + deployments[:first]:
                         results[case][deployment.name].append(deployment.measure(case.mix, options.seconds))
+        for deployment in deployments:
+            deployment.audit()
+            console.print(f"{deployment.name}: the stock matches the orders")
     return results
 
 

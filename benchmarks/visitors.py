@@ -17,6 +17,7 @@ REAL_MIXES: dict[str, Sequence[Weights]] = {
     "order-1": [{"order": 1}],
     "order-12": [{"order": 1}] * 12,
     "seen-12": [{"seen": 1}] * 12,
+    "sale-12": [{"sale": 1}] * 12,
     "mixed-12": [{"page": 70, "count": 10, "basket": 8, "seen": 5, "order": 3, "edit": 2, "publish": 2}] * 12,
 }
 """The mixes that visit :mod:`benchmarks.real`. All others visit the small shop."""
@@ -25,6 +26,8 @@ MIXES: dict[str, Sequence[Weights]] = {
     "shop": [{"page": 85, "order": 10, "count": 5}] * 6,
     "rush": [{"order": 1}] * 12,
     "alone": [{"order": 1, "count": 1}],
+    "cores-12": [{"cores": 1}] * 12,
+    "cores-48": [{"cores": 1}] * 48,
     "waiting": [{"checkout": 1}] * 8 + [{"count": 1}],
     "locked": [{"locked": 1}] * 8 + [{"count": 1}],
     **REAL_MIXES,

@@ -5,6 +5,7 @@ import random
 from django.contrib import admin
 from django.contrib.auth.models import User
 from django.db import transaction
+from django.db.models import Sum
 from django.http import HttpRequest, HttpResponse
 from django.test import RequestFactory
 from django.urls import path
@@ -13,6 +14,7 @@ from oscar.apps.basket.models import Basket
 from oscar.apps.catalogue.models import Product
 from oscar.apps.checkout.calculators import OrderTotalCalculator
 from oscar.apps.order.utils import OrderCreator
+from oscar.apps.partner.models import StockRecord
 from oscar.apps.partner.strategy import Default
 from oscar.apps.shipping.methods import Free
 from wagtail.models import Page
@@ -41,23 +43,32 @@ def seen(request: HttpRequest) -> HttpResponse:
     return page(request)
 
 
-def _new_basket(request: HttpRequest, products: int) -> Basket:
+def _new_basket(request: HttpRequest, products: list[int]) -> Basket:
     filled = Basket.objects.create(owner=request.user)
     filled.strategy = Default()
-    for product in Product.objects.filter(pk__in=random.sample(range(1, PRODUCTS), products)).order_by("pk"):
+    for product in Product.objects.filter(pk__in=products).order_by("pk"):
         filled.add_product(product)
     return filled
 
 
 def basket(request: HttpRequest) -> HttpResponse:
     """Put a product into a new basket."""
-    _new_basket(request, 1)
+    _new_basket(request, [random.randrange(1, PRODUCTS)])
     return HttpResponse("ok")
 
 
 def order(request: HttpRequest) -> HttpResponse:
     """Order three products."""
-    filled = _new_basket(request, 3)
+    return _place_order(request, random.sample(range(1, PRODUCTS), 3))
+
+
+def sale(request: HttpRequest) -> HttpResponse:
+    """Order the one product that everybody wants."""
+    return _place_order(request, [1])
+
+
+def _place_order(request: HttpRequest, products: list[int]) -> HttpResponse:
+    filled = _new_basket(request, products)
     charge = Free().calculate(filled)
     total = OrderTotalCalculator().calculate(filled, charge)
     OrderCreator().place_order(filled, total, Free(), charge, user=request.user)
@@ -90,9 +101,15 @@ def publish(request: HttpRequest) -> HttpResponse:
     return HttpResponse("ok")
 
 
+def audit(_request: HttpRequest) -> HttpResponse:
+    """Count the products whose allocated stock does not match their orders."""
+    records = StockRecord.objects.annotate(ordered=Sum("line__quantity", default=0))
+    return HttpResponse(sum((each.num_allocated or 0) != each.ordered for each in records))
+
+
 handler500 = site_views.handler500
 urlpatterns = [
-    *(path(name, globals()[name]) for name in VIEWS),
+    *(path(name, globals()[name]) for name in (*VIEWS, "sale", "audit")),
     *site_views.urlpatterns,
     path("admin/", admin.site.urls),
 ]

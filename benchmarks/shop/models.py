@@ -6,6 +6,8 @@ from django.core.management import call_command
 from django.db import connection, models
 
 ORDERS_AT_ONCE = 50_000
+STOCK = 10**6
+SOLD = "(SELECT count(*) FROM shop_line WHERE product_id = shop_product.id)"
 
 
 class Product(models.Model):
@@ -33,7 +35,7 @@ def fill(orders: int) -> None:
     call_command("migrate", verbosity=0)
     call_command("migrate", run_syncdb=True, verbosity=0)  # these tables refer to those of auth
     Product.objects.bulk_create(
-        Product(shelf=n % settings.SHELVES, name=f"thing number {n}", price="9.95", stock=10**6)
+        Product(shelf=n % settings.SHELVES, name=f"thing number {n}", price="9.95", stock=STOCK)
         for n in range(settings.PRODUCTS)
     )
     User.objects.bulk_create(User(username=f"u{n}") for n in range(settings.CUSTOMERS))
@@ -49,3 +51,5 @@ def fill(orders: int) -> None:
                 "SELECT id, id %% %s + 1, 9.95 FROM shop_order WHERE id > %s",
                 [settings.PRODUCTS, done],
             )
+        if orders:
+            cursor.execute(f"UPDATE shop_product SET stock = stock - {SOLD}")
