@@ -43,8 +43,8 @@ demo: $(WITH)demo  ## Three nodes of the shop in testproject/, with data in it. 
 test-fast: $(WITH)test-quick  ## Only the unit tests of `make test`.
 	$(PYTEST) tests/unit -m "not slow" --numprocesses $(or $(JOBS),2)
 
-test: $(WITH)test-quick  ## Most of the tests, in a few minutes. JOBS=4 files run at a time.
-	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4)
+test: $(WITH)test-quick  ## Most of the tests, in a few minutes. JOBS=3 files run at a time.
+	$(PYTEST) -m "not slow and $(ORDINARY)" --numprocesses $(or $(JOBS),3) --durations 10
 
 lint: $(WITH)lint $(WITH)test-quick  ## ruff, mypy and hadolint.
 	$(BIN)/ruff check .
@@ -60,8 +60,8 @@ docs: $(WITH)docs $(WITH)metrics  ## The documentation, into docs/_build; any wa
 
 ##@ More tests (.ci/run is all that must pass, and .ci/rest runs what it leaves out)
 
-test-slow: $(INSTALLED)  ## The other tests of CI, JOBS=4 files at a time: real processes, the simulation, a choice of Django's own tests.
-	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4) --durations 25
+test-slow: $(INSTALLED)  ## The other tests of CI, JOBS=4 files at a time: real processes, the simulation, a choice of Django's own tests. SHARD=2/4 runs a quarter.
+	$(PYTEST) -m "slow and $(ORDINARY)" --numprocesses $(or $(JOBS),4) --durations 25 $(if $(SHARD),--shard=$(SHARD))
 
 test-rest: $(INSTALLED)  ## The tests with the mark "soak", which CI has no time for. JOBS=3.
 	$(PYTEST) -m "soak and not own_target" --numprocesses $(or $(JOBS),3) --durations 25

@@ -5,10 +5,13 @@ from __future__ import annotations
 import gc
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -16,12 +19,16 @@ from hypothesis import HealthCheck, settings
 
 from tests.support import clocks, deadlines, fork_server, seeds, setups, skips
 
-QUICK = [Path(__file__).parent / name for name in ("process/test_kill.py", "cluster", "unit")]
-"""Where the tests of `make test` are. All others are slow, and so are those here that have the mark."""
+UNIT = Path(__file__).parent / "unit"
+"""Tests here are quick unless they have the mark `slow`. All others are slow unless they have the mark `quick`."""
 LONGEST = {"test_kill", "test_pairs", "test_rolling_upgrade", "test_slice", "test_whole_stack"}
 """These files start first, so that none of them runs alone at the end."""
-NEW_INTERPRETERS = {"test_first_steps", "test_fork", "test_other_systems", "test_start_up"}
-"""The slow tests of how a process starts, which must not use the fork server."""
+NEW_INTERPRETERS = {"test_first_steps", "test_fork", "test_other_systems", "test_service_tables", "test_start_up"}
+"""The tests of how a process starts and what it imports, which must not use the fork server."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--shard", default="1/1", help="2/4 divides the files into four parts, and runs the second")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -38,8 +45,15 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(skips)
 
 
-def _is_slow(path: Path) -> bool:
-    return not any(path.is_relative_to(place) for place in QUICK)
+@cache
+def _is_unit(path: Path) -> bool:
+    return path.is_relative_to(UNIT)
+
+
+def _has_only_slow_tests(path: Path) -> bool:
+    if _is_unit(path):
+        return bool(re.search(r"^pytestmark = \[?pytest\.mark\.slow", path.read_text(), re.MULTILINE))
+    return "pytest.mark.quick" not in path.read_text()
 
 
 def _is_random(item: pytest.Function) -> bool:
@@ -48,9 +62,14 @@ def _is_random(item: pytest.Function) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keep `make test` from importing files of slow tests: what they import may not be installed."""
+    """Leave out other shards' files. `make test` imports no file of slow tests, whose packages may be missing."""
+    if not collection_path.match("test_*.py"):
+        return None
+    shard, shards = map(int, config.getoption("shard").split("/"))
+    if zlib.crc32(collection_path.name.encode()) % shards != shard - 1:
+        return True
     only_quick = "not slow" in config.getoption("markexpr").split(" and ")
-    return True if only_quick and collection_path.is_file() and _is_slow(collection_path) else None
+    return True if only_quick and _has_only_slow_tests(collection_path) else None
 
 
 @pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
@@ -59,7 +78,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: item.path.stem not in LONGEST)
     usual = config.getoption("timeout")
     for item in items:
-        if _is_slow(item.path):
+        if not _is_unit(item.path) and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.slow)
         if _is_random(item):
             item.add_marker(pytest.mark.random)
@@ -83,18 +102,19 @@ def pytest_collection_finish() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    """Let slow tests and their fixtures use the fork server, except in a soak and under coverage."""
+    """Let tests and their fixtures use the fork server, except in a soak and under coverage."""
     may_fork = sys.platform == "linux" and not seeds.SOAK and "coverage" not in sys.modules
     with pytest.MonkeyPatch.context() as patch:
-        if may_fork and item.get_closest_marker("slow") and item.path.stem not in NEW_INTERPRETERS:
+        if may_fork and item.path.stem not in NEW_INTERPRETERS:
             patch.setattr(subprocess, "Popen", fork_server.Popen)
         return (yield)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Repeat a test whose mark `setups` names several."""
+    """Repeat a test whose mark `setups` names several. `make test` runs only the first."""
     if (mark := metafunc.definition.get_closest_marker("setups")) and len(mark.args) > 1:
-        metafunc.parametrize("setup_name", mark.args, indirect=True)
+        others = [pytest.param(name, marks=pytest.mark.slow) for name in mark.args[1:]]
+        metafunc.parametrize("setup_name", [mark.args[0], *others], indirect=True)
 
 
 @pytest.fixture(autouse=True)

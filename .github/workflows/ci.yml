@@ -12,6 +12,10 @@ jobs:
   ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [quick, 1/4, 2/4, 3/4, 4/4]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,4 +28,4 @@ jobs:
             3.12
             3.11
       # Without root, the script installs no servers, and the tests with namespaces and small disks are skipped.
-      - run: sudo env "PATH=$PATH" .ci/run
+      - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.part }}

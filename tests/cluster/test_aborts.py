@@ -28,8 +28,6 @@ from django_raftsqlite.sqlite.replay.parts import PartTable
 from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
 from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, statement, write
 
-pytestmark = pytest.mark.slow
-
 POISON = "INSERT INTO t VALUES ('poison')"
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
 ROWS = "SELECT x FROM t"

@@ -16,6 +16,8 @@ from django_raftsqlite.raft.engine.pinned import PINNED_SHA256, PINNED_VERSION, 
 from tests.support.audit import Bare, Clock, Entry, Shell, acknowledge, append_entries
 from tests.support.simulation import Simulation
 
+pytestmark = pytest.mark.quick
+
 
 def entries(*payloads: bytes, term: int = 1) -> list[Entry]:
     """Commands of ours from index 2 on."""

@@ -15,6 +15,8 @@ from pysyncobj.journal import FileJournal, MemoryJournal
 from django_raftsqlite.raft.storage.log import LogFault, RaftLog
 from tests.support.audit import Bare, Clock, Shell, _Drawer, acknowledge, append_entries
 
+pytestmark = pytest.mark.quick
+
 ENTRY = (b"\x00x", 2, 1)
 
 

@@ -12,6 +12,8 @@ from django_raftsqlite.raft.member.elections import PreVote
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
 
+pytestmark = pytest.mark.quick
+
 REQUEST = {"type": "request_vote", "term": 7, "last_log_index": 9, "last_log_term": 1}
 
 

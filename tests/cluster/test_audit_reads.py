@@ -10,6 +10,8 @@ from django_raftsqlite.raft.member.reads import ReadIndex
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 from tests.support.simulation import Simulation
 
+pytestmark = pytest.mark.quick
+
 
 def test_r16_the_bare_library_says_leader_when_another_one_commits(clock: Clock) -> None:
     """_isLeader() is all it offers, and a cut-off leader does not know that it was deposed."""

@@ -23,6 +23,8 @@ from tests.support.audit import (
     reset,
 )
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def shell_of_five(clock: Clock, tmp_path: Path) -> Iterator[Shell]:

@@ -14,6 +14,8 @@ from django_raftsqlite.raft.engine.filter import ProtocolViolation, validated
 from django_raftsqlite.raft.storage.log import MAX_ENTRY
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, member_id
 
+pytestmark = pytest.mark.quick
+
 # T1: nothing of an old session counts
 
 

@@ -12,6 +12,8 @@ from pysyncobj.journal import MemoryJournal
 from django_raftsqlite.raft.engine.filter import ProtocolViolation
 from tests.support.audit import Bare, Clock, Shell, acknowledge, append_entries, reset
 
+pytestmark = pytest.mark.quick
+
 
 def dumping(term: int, commit: int) -> dict[str, object]:
     """What a leader of pysyncobj's sends while it makes its dump."""

@@ -20,8 +20,6 @@ from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.threads import Latch
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 
-pytestmark = pytest.mark.slow
-
 
 class Observed(list[Difference]):
     """An observer that remembers the differences that it is told of."""
@@ -352,6 +350,7 @@ def flip(path: Path, text: bytes) -> None:
     os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
 def test_verification_finds_all_members_equal_while_they_write(trio: Cluster, observed: Observed) -> None:
     stop = threading.Event()

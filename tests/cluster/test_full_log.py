@@ -20,6 +20,8 @@ from django_raftsqlite.raft.storage.flatfile import FlatFile
 from django_raftsqlite.raft.storage.log import HEADROOM, LogFault, RaftLog
 from tests.support.nodes import eventually, read, write
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[ProcessNode]:

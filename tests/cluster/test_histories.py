@@ -39,6 +39,7 @@ def move(cluster: Cluster, number: int, to: Path, *, back: bool = False) -> None
         shutil.move(path, there / path.name)
 
 
+@pytest.mark.quick
 def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data(trio: Cluster, tmp_path: Path) -> None:
     """Members 0 and 1 acknowledge rows while 2 is away; then 1 gets last night's image, and goes on with 2.
 

@@ -9,6 +9,8 @@ import pytest
 from django_raftsqlite import dbapi
 from tests.support.nodes import cluster, read, write
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory):

@@ -124,6 +124,7 @@ def test_a_lock_outlives_a_table_rebuild_that_all_nodes_apply_for_long(three: Cl
     waits().release()
 
 
+@pytest.mark.quick
 def test_a_holder_that_was_paused_beyond_its_lease_cannot_commit(three: Cluster) -> None:
     """Nobody renews his lock meanwhile, and the log lives on."""
     one, other = three.nodes[:2]

@@ -21,10 +21,16 @@ ROOT = Path(django_raftsqlite.__file__).parent
 LEVELS = {"info", "warning", "error", "exception", "critical", "log"}
 
 
+def syntax(path: Path, word: str) -> Iterator[ast.AST]:
+    """The syntax nodes of a file, if it contains a word."""
+    text = path.read_text()
+    return ast.walk(ast.parse(text if word in text else ""))
+
+
 def calls() -> Iterator[tuple[str, ast.Call]]:
     """Every call that writes a log line above DEBUG."""
     for path in sorted(ROOT.rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in syntax(path, "logger"):
             if (
                 isinstance(node, ast.Call)
                 and isinstance(node.func, ast.Attribute)
@@ -53,7 +59,7 @@ KEYS = {"raft_event", "raft_node", "raft_member", "raft_index", "raft_term"}
 
 def dicts(path: Path) -> Iterator[tuple[set[str], list[str]]]:
     """The keys of each dictionary with a "raft_event", and the events that it may name."""
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in syntax(path, "raft_event"):
         if not isinstance(node, ast.Dict):
             continue
         pairs = zip(node.keys, node.values, strict=True)
@@ -86,7 +92,7 @@ def test_the_keys_are_stable_and_each_event_is_documented() -> None:
 def test_every_logger_is_below_the_packages_own() -> None:
     named = set()
     for path in set(ROOT.rglob("*.py")) - {ROOT / "common" / "logs.py"}:
-        for node in ast.walk(ast.parse(path.read_text())):
+        for node in syntax(path, "getLogger"):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger":
                 (name,) = node.args
                 assert isinstance(name, ast.Constant), f"{path}: the name is written out"

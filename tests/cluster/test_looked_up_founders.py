@@ -12,6 +12,8 @@ from django_raftsqlite.raft.member.founding import Founding
 from tests.support.seeds import choose_seed
 from tests.support.simulation import Simulation
 
+pytestmark = pytest.mark.quick
+
 FOUNDERS = 3
 A, B, C, D, E = (f"{letter}:1" for letter in "abcde")
 

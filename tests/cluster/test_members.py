@@ -13,6 +13,8 @@ from django_raftsqlite.raft.storage.log import RaftLog
 from tests.support.audit import Clock, Shell, acknowledge, append_entries, member_id, standing_clock
 from tests.support.simulation import Simulation
 
+pytestmark = pytest.mark.quick
+
 
 def fill(simulation: Simulation, count: int, payload: bytes = b"x") -> None:
     for number in range(count):

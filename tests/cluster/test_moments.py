@@ -390,6 +390,7 @@ def test_a_leader_that_has_just_taken_a_copy_archives_what_others_have(tmp_path:
         assert indexes == list(range(told["begun"], indexes[-1] + 1)) and indexes[-1] >= last
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("early", [False, True], ids=["archived with its abort", "archived before its abort"])
 def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatch, early):
     """Also on a machine that could apply it, and where an older release has archived it too early."""

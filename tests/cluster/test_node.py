@@ -78,6 +78,7 @@ def run_where_it_is(session: WriteSession, sql: str, *parameters: Any) -> tuple[
             session.resume()
 
 
+@pytest.mark.quick
 def test_a_write_on_any_node_is_applied_on_all(trio: Cluster) -> None:
     for number, node in enumerate(trio.nodes):
         result = write(node, "INSERT INTO t (x) VALUES (?) RETURNING id, x", number)
@@ -96,6 +97,7 @@ def test_a_statements_own_error_comes_back_from_every_node(trio: Cluster) -> Non
     trio.settle()
 
 
+@pytest.mark.quick
 def test_a_transaction_sees_its_own_writes_and_the_others_see_them_after_commit(trio: Cluster) -> None:
     node = trio.nodes[trio.follower()]
     session = node.begin({}, reason="test", timeout=5)
@@ -117,6 +119,7 @@ def test_a_rolled_back_transaction_leaves_nothing_and_frees_the_lease(trio: Clus
     assert read(trio.nodes[0], "SELECT id FROM t") == [(8,)]
 
 
+@pytest.mark.quick
 def test_transactions_of_all_nodes_run_one_after_the_other(trio: Cluster) -> None:
     """A read-modify-write loop on every node loses no update."""
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
@@ -472,6 +475,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
         assert read(trio.nodes[0], "SELECT x FROM t") == [(len(done),)]
 
 
+@pytest.mark.quick
 def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Cluster) -> None:
     acknowledged: list[int] = []
     unknown: list[int] = []
@@ -512,6 +516,7 @@ def test_acknowledged_writes_survive_a_change_of_leader_exactly_once(trio: Clust
         assert set(acknowledged) <= set(found) <= set(acknowledged) | set(unknown)
 
 
+@pytest.mark.quick
 def test_without_a_quorum_writes_and_leader_reads_say_so_and_local_reads_go_on(trio: Cluster) -> None:
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'a')")
     trio.settle()
@@ -627,6 +632,7 @@ def test_a_request_of_an_origin_that_is_closed_goes_out_anew_only_if_it_was_sent
         assert read(node, "SELECT * FROM t") == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("later", ["UPDATE t SET x = 2", "UPDATE t SET x = (SELECT 2)"], ids=["plain", "tried first"])
 def test_an_abandoned_batch_is_not_executed_after_a_later_one(hosted: ProcessNode, later: str) -> None:
     """It may come to the leader at any time, as a message that was held up does."""
@@ -642,6 +648,7 @@ def test_an_abandoned_batch_is_not_executed_after_a_later_one(hosted: ProcessNod
     assert read(hosted, "SELECT x FROM t") == [(2,)]
 
 
+@pytest.mark.quick
 def test_an_attached_process_writes_reads_and_runs_transactions_through_the_host(hosted: ProcessNode) -> None:
     guest = ProcessNode(hosted.config)
     try:
@@ -878,6 +885,7 @@ def test_a_group_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_pa
         moved.close()
 
 
+@pytest.mark.quick
 def test_a_file_that_was_changed_while_its_node_was_stopped_is_not_believed(tmp_path: Path) -> None:
     """data_version only tells of changes while the file is open."""
     with cluster(tmp_path, 3) as trio:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.audit import Clock, Shell, acknowledge, member_id, reset
+
+pytestmark = pytest.mark.quick
 
 
 def test_a_leader_checks_a_members_disk_in_each_session(clock: Clock, shell: Shell) -> None:

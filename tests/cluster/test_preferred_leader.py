@@ -14,7 +14,6 @@ from django_raftsqlite.node.cluster import preference
 from django_raftsqlite.node.process import ProcessNode
 from tests.support.nodes import DEADLINE, Cluster, eventually, read, write
 
-pytestmark = pytest.mark.slow
 Start = Callable[..., Cluster]
 
 

@@ -175,6 +175,7 @@ def test_a_stuck_node_serves_bounded_reads_while_it_may_and_refuses_the_others_a
     assert node.reach(base.lineage, base.version, timeout=10), "what it has, it has"
 
 
+@pytest.mark.quick
 def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Cluster, guest: ProcessNode) -> None:
     writer = trio.nodes[trio.leader()]
     for number in range(30):
@@ -228,6 +229,7 @@ def get_long_lease(monkeypatch: pytest.MonkeyPatch, node: ProcessNode) -> None:
     eventually(lambda: node.await_current(timeout=10) or node._lease_page.is_current(), "the node has a lease")
 
 
+@pytest.mark.quick
 def test_an_attached_process_reads_current_data_without_calling_its_host(
     trio: Cluster, guest: ProcessNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,6 +247,7 @@ def test_an_attached_process_reads_current_data_without_calling_its_host(
     assert [after[name] - before[name] for name in ("current_by_lease", "current_by_leader")] == [5, 0]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_no_write_waits_for_the_lease_of_a_host_that_has_stopped(
     trio: Cluster, role: str, monkeypatch: pytest.MonkeyPatch

@@ -51,6 +51,7 @@ def restored(trio: Cluster, lineage: bytes) -> None:
         assert node.status()["suspect"] is node.status()["reason"] is None
 
 
+@pytest.mark.quick
 def test_all_members_have_the_content_of_the_file(trio: Cluster, prepared: Path) -> None:
     """Sent through a follower; progress is told."""
     told: list[int] = []

@@ -30,8 +30,6 @@ from django_raftsqlite.raft.net import transport
 from tests.support.nodes import cluster, eventually, read, write
 from tests.support.shortages import NO_THREAD, fails_once, without_threads
 
-pytestmark = pytest.mark.slow
-
 NO_FILE = OSError(errno.EMFILE, "Too many open files")
 
 

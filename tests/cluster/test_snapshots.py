@@ -19,8 +19,6 @@ from django_raftsqlite.sqlite.file.copying import NoSpace
 from django_raftsqlite.sqlite.replay import machine, replacing
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 
-pytestmark = pytest.mark.slow
-
 SMALL: dict[str, Any] = {"log_entries": 50, "durable": False}
 
 
@@ -107,6 +105,7 @@ def test_before_the_log_is_cut_the_wal_is_on_the_disk(tmp_path: Path, monkeypatc
         assert synced and first <= max(synced)
 
 
+@pytest.mark.quick
 def test_a_node_that_was_away_for_long_goes_on_from_a_copy(tmp_path: Path) -> None:
     """All that was written meanwhile is there, and what is written during and after it; outcomes are kept, too."""
     with cluster(tmp_path, 3, **SMALL) as nodes:

@@ -138,6 +138,7 @@ def test_a_node_accepts_writes_again_before_it_reports_that_it_has_recovered(nod
     assert reported[0]["stuck"] and reported[0]["applied_index"] == applied
 
 
+@pytest.mark.quick
 def test_a_stuck_member_keeps_the_quorum_while_another_is_down(nodes: Cluster, trouble: Trouble) -> None:
     victim = nodes.follower()
     away, sound = [number for number in range(3) if number != victim]

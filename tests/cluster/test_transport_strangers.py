@@ -32,6 +32,8 @@ from tests.support.endpoints import (
     until,
 )
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def configs(tmp_path: Any) -> list[RaftConfig]:

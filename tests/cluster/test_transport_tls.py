@@ -23,6 +23,8 @@ from tests.support.endpoints import (
     until,
 )
 
+pytestmark = pytest.mark.quick
+
 
 class Certificates:
     """Three members with certificates of one authority, and another authority."""

@@ -10,6 +10,7 @@ from .chaos import Chaos
 from .cluster import Cluster, check_files
 
 
+@pytest.mark.quick
 @pytest.mark.timeout(1200)
 @pytest.mark.setups("postgresql", "sqlite")
 def test_acknowledged_writes_are_there_exactly_once_on_every_node(

@@ -1,4 +1,4 @@
-"""A fork server for the slow tests, whose processes would spend most of their time importing Django and this package.
+"""A fork server for the tests, whose processes would spend most of their time importing Django and this package.
 
 :class:`Popen` forks management commands and the tests' workers from a server that has done those imports. Linux hands
 each such process to the test as its child, so signals, pipes and exit statuses work as usual.

@@ -38,6 +38,7 @@ def test_a_doubtful_line_is_refused_by_its_number_and_not_shown(line: str) -> No
         parse(f"B='1\n2'\n\n{line}\nC=3\n", "environment")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not systemctl.LIBRARIES, reason="systemd is not installed")
 def test_systemd_reads_each_accepted_value_as_the_deploy_does() -> None:
     chance, accepted = random.Random(0), 0

@@ -7,9 +7,11 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from tests.conftest import pytest_ignore_collect
 from tests.support import skips
 
 TESTS = Path(__file__).parents[1]
@@ -19,6 +21,22 @@ REST = TESTS.parent / ".ci" / "rest"
 def test_every_folder_of_tests_is_collected(pytestconfig: pytest.Config) -> None:
     folders = {f"tests/{path.relative_to(TESTS).parts[0]}" for path in TESTS.rglob("test_*.py")}
     assert folders == set(pytestconfig.getini("testpaths"))
+
+
+def test_each_file_belongs_to_one_shard_of_the_workflow() -> None:
+    shards = re.findall(r"\d+/\d+", (TESTS.parent / ".github/workflows/ci.yml").read_text())
+    configs = [SimpleNamespace(getoption={"shard": shard, "markexpr": "slow"}.get) for shard in shards]
+    for path in TESTS.rglob("test_*.py"):
+        assert sum(not pytest_ignore_collect(path, config) for config in configs) == 1, path
+
+
+@pytest.mark.slow
+def test_each_guarantee_has_a_test_in_make_test() -> None:
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", "-m", "not slow and not soak"]
+    collected = set(re.findall(r"[\w/.]+", subprocess.check_output(command, cwd=TESTS.parent, text=True)))
+    rows = re.findall(r"^\| (G\d+) \|(.*)", (TESTS / "README.md").read_text(), re.MULTILINE)
+    assert rows
+    assert [number for number, tests in rows if collected.isdisjoint(re.findall(r"`(.+?)`", tests))] == []
 
 
 def test_the_rest_runs_each_target_that_has_tests_and_goes_on_after_a_failure(tmp_path: Path) -> None:

@@ -28,6 +28,8 @@ from tests.support.shortages import NO_THREAD, fails_once
 from .test_chores import VISIT, BusySite
 from .test_read_committed import FIRST, MANY, SECOND
 
+pytestmark = pytest.mark.slow
+
 ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
 NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
 

@@ -34,11 +34,14 @@ django.setup()
 for _name in _environment:
     del os.environ[_name]  # read by now, and nothing for the processes that other tests start
 
+from django.conf import settings as project  # noqa: E402
 from django.core.management import call_command  # noqa: E402
 from django.db import connection, connections  # noqa: E402
 from django.test.utils import setup_databases, teardown_databases  # noqa: E402
 
 from django_raftsqlite.node.registry import close_nodes  # noqa: E402
+
+project.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher", *project.PASSWORD_HASHERS]
 
 
 @pytest.fixture(scope="session")
@@ -94,7 +97,8 @@ def database(_test_database: None) -> Iterator[Any]:
     yield connection
     connection.close()
     for model in (OrderLine, Order, Product, Account, Event):
-        model.objects.all().delete()
+        if model.objects.exists():  # a read costs far less than a transaction
+            model.objects.all().delete()
     connections.close_all()
 
 

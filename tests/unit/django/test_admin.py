@@ -325,6 +325,7 @@ def test_an_action_is_done_also_where_it_cannot_be_noted(
     assert "could not be recorded" in text_of(answer)
 
 
+@pytest.mark.slow
 def test_verify_and_backup_do_what_they_say(people: dict[str, Client], tmp_path: Any, monkeypatch: Any) -> None:
     from django_raftsqlite.status import node_status
     from tests.support.nodes import eventually

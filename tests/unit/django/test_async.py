@@ -101,6 +101,7 @@ def test_an_iteration_that_is_left_early_keeps_no_snapshot() -> None:
     run(work())
 
 
+@pytest.mark.slow
 def test_many_tasks_write_at_once() -> None:
     """In one thread, as under asyncio.run(), and in a thread each, as an ASGI server's requests are."""
     accounts = [Account.objects.create(name=f"{n}", balance=100).pk for n in range(4)]
@@ -203,6 +204,7 @@ def test_a_cancelled_task_leaves_nothing_locked() -> None:
 # Connections ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_threads_of_a_pool_have_a_connection_each() -> None:
     accounts = [Account.objects.create(name=f"{n}", balance=100).pk for n in range(4)]
     gate = threading.Barrier(8)

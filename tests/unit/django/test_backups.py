@@ -170,6 +170,7 @@ class TestTaking:
         assert "already exists" in str(second["error"])
         assert len(find_backups(place)) == 1
 
+    @pytest.mark.slow
     def test_it_warns_if_the_running_node_has_no_archive_yet(self, config: NodeConfig, place: Place) -> None:
         archiving = replace(config, timeout=1.0, archive=ArchiveConfig(lambda: place, 0.1, 10**6))
         said: list[str] = []
@@ -237,6 +238,7 @@ class TestTaking:
             take_backup("default", config, place)
         taking.SuspectMarker(config.folder).set(None)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("step", ["copying", "writing", "verifying"])
     def test_what_a_killed_backup_left_goes_with_the_next(
         self, node: ProcessNode, config: NodeConfig, place: Place, step: str, tmp_path: Path
@@ -484,6 +486,7 @@ class TestKeeping:
         with pytest.raises(NoBackup, match=text):
             keeping.fetch(place, manifest, tmp_path / "fetched")
 
+    @pytest.mark.slow
     def test_what_unpacks_to_far_more_than_its_manifest_says_does_not_fill_the_disk(
         self, place: Place, tmp_path: Path
     ) -> None:

@@ -20,6 +20,8 @@ from tests.support.ports import free_ports
 
 from .test_backups import command
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("verb", ["restore", "load"])
 def test_a_machine_that_has_just_joined_asks_before_it_replaces_the_cluster(tmp_path, verb):

@@ -45,6 +45,7 @@ def texts() -> list[str]:
     return list(Event.objects.values_list("text", flat=True))
 
 
+@pytest.mark.slow
 def test_ordinary_writes_outside_of_a_block_go_into_the_log_untried(monkeypatch: pytest.MonkeyPatch) -> None:
     """create(), save(), update() and delete() need no lease, and none of Django's own tables makes them."""
 
@@ -624,6 +625,7 @@ def test_slow_statements_are_logged_where_the_settings_say_so(
         assert [line.rpartition(": ")[2] for line in lines] == logged
 
 
+@pytest.mark.slow
 def test_with_a_transaction_mode_the_first_statement_takes_the_lease(elsewhere) -> None:
     settings = {**connection.settings_dict, "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
     wrapper = DatabaseWrapper(settings, "second")

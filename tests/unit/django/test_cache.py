@@ -464,6 +464,7 @@ def test_the_names_of_other_columns_and_tables_do_not_matter(cache: GroupCache, 
     assert len(rows(node, cache)) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("test_database", [True, False])
 def test_a_test_that_freezes_or_moves_the_time_sees_what_locmem_would_show(
     cache: GroupCache, monkeypatch: pytest.MonkeyPatch, test_database: bool
@@ -503,6 +504,7 @@ def test_a_process_that_freezes_the_time_expires_nothing_for_the_group(cache: Gr
     assert cache.get("hour") == 1
 
 
+@pytest.mark.slow
 def test_what_was_set_last_stays_and_so_do_sessions_and_locks(
     make: Callable[..., GroupCache], node: ProcessNode
 ) -> None:

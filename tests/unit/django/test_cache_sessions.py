@@ -136,6 +136,7 @@ def _pages(database: Any) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 def test_who_logs_in_on_one_machine_is_known_on_the_next(site: Site) -> None:
     client = Client()
     for number in range(LOGINS):
@@ -205,6 +206,7 @@ def test_who_is_only_counted_gets_no_cookie(site: Site) -> None:
     assert not response.has_header("Vary")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [None, pytest.param("sessions", marks=pytest.mark.slow)])
 def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | None) -> None:
     with running(tmp_path, timeout=2.0) as site:

@@ -208,6 +208,7 @@ def test_a_file_that_is_no_certificate_is_an_error(authority: Path, tmp_path: Pa
     assert (number, "no certificate in" in text) == ("raftsqlite.E012", True)
 
 
+@pytest.mark.slow
 def test_a_key_or_secret_that_every_user_can_read_is_warned_about(
     authority: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

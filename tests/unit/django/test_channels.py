@@ -92,6 +92,7 @@ async def test_a_group_send_is_one_row_and_joining_is_none() -> None:
     assert await received(there, outsider) == []
 
 
+@pytest.mark.slow
 @in_a_loop
 async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> None:
     here, there = GroupLayer(), GroupLayer()
@@ -106,6 +107,7 @@ async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> Non
     assert await reading == list(range(500))
 
 
+@pytest.mark.slow
 @in_a_loop
 async def test_gathered_sends_wait_for_room_keep_their_order_and_need_no_default_executor(monkeypatch) -> None:
     monkeypatch.setattr("django_raftsqlite.gateway.batches.MOST_WAITING", 5)

@@ -280,6 +280,7 @@ def test_a_request_is_told_what_was_read_and_written_for_it() -> None:
     assert (set(session.used), session.wrote) == ({"default", "other"}, {"other"})
 
 
+@pytest.mark.slow
 def test_the_package_can_be_used_without_settings() -> None:
     """Applications import from it before Django is set up, and the lower layers do not load Django at all."""
     script = (

@@ -145,6 +145,7 @@ def test_a_waiting_listener_misses_nothing_when_the_notices_of_others_are_delete
     assert heard.result().payload == "at last"
 
 
+@pytest.mark.slow
 @crowds
 @pytest.mark.parametrize("name", ["shared", "own{}"])
 def test_one_receiver_looks_for_each_message_of_a_named_channel(size, name, calls):

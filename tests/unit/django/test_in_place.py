@@ -273,6 +273,7 @@ def test_a_column_with_values_is_named_before_a_rebuild_drops_it(state) -> None:
     assert text.startswith("Dropping the column name of place_row with its values")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("raw", [True, False])
 def test_a_dropped_column_takes_its_indexes_and_constraints_along(state, raw: bool) -> None:
     removal = migrations.RemoveField("row", "owner")

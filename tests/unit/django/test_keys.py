@@ -322,6 +322,7 @@ def given(monkeypatch: pytest.MonkeyPatch, content: bytes) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
 
 
+@pytest.mark.slow
 def test_the_command_reads_and_writes(
     monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
@@ -367,6 +368,7 @@ def test_the_command_lists_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None
     assert raft_keys("list", "nothing") == ""
 
 
+@pytest.mark.slow
 def test_the_command_tells_a_missing_key_from_a_mistake(monkeypatch: pytest.MonkeyPatch) -> None:
     space.set("a", 1)
     raft_keys("delete", "settings", "a")

@@ -128,6 +128,7 @@ def test_the_lock_of_who_died_goes_to_the_next_and_he_cannot_write_any_more(shor
     assert texts() == ["in time"]
 
 
+@pytest.mark.slow
 def test_a_dead_holders_lock_ends_in_an_idle_group_which_then_rests(short: None) -> None:
     node = gateway("default")
     for left in node.status()["locks"]:  # other tests have used this node, with longer leases
@@ -139,6 +140,7 @@ def test_a_dead_holders_lock_ends_in_an_idle_group_which_then_rests(short: None)
     assert node.wait_for_entry(index, timeout=0.3) == index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", [None, "2001-01-01"])
 def test_deadlines_and_leases_pass_while_a_test_freezes_the_time_and_afterwards(
     short: None, moment: str | None

@@ -46,6 +46,7 @@ def test_it_waits_for_the_lock_but_not_to_show_a_plan() -> None:
     assert is_applied()
 
 
+@pytest.mark.slow
 def test_a_migration_and_its_record_are_committed_together(monkeypatch) -> None:
     """Django records a migration that has deferred SQL after its COMMIT, and likewise one that is reversed."""
     for method, target, applied in [("record_unapplied", "0001", True), ("record_applied", "0002", False)]:
@@ -88,6 +89,7 @@ def test_a_migration_that_is_not_atomic_stops_writing_when_the_lock_is_lost(monk
     assert is_applied()
 
 
+@pytest.mark.slow
 def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
     """The node may need longer than any timeout for another machine's migration, or for a copy of the database."""
     real, errors = ProcessNode.read_barrier, [exceptions.Unavailable("still applying", "too slow")] * 2
@@ -103,6 +105,7 @@ def test_it_waits_for_a_node_that_is_still_applying(monkeypatch) -> None:
     assert not is_applied()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "level"), [("read_barrier", "local"), ("request_lock", "local"), ("read_barrier", "leader")]
 )

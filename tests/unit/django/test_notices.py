@@ -177,6 +177,7 @@ def test_a_transaction_deletes_old_notices_only_after_its_commit(monkeypatch: py
     assert connection.cursor().execute(stored).fetchall() == [("2",)]
 
 
+@pytest.mark.slow
 def test_more_than_a_page_comes_in_order() -> None:
     orders = listen("orders")
     with transaction.atomic():

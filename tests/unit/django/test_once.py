@@ -73,6 +73,7 @@ def test_a_command_has_its_token_and_its_exit_status_is_handed_on(run: Run, tmp_
     assert f'"beat", {token}]' in fence and os.path.realpath(connection.settings_dict["NAME"]) in fence
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["TERM", "QUIT"])
 def test_a_signal_is_passed_on_to_the_command(run: Run, name: str) -> None:
     if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:  # as in a shell's background job
@@ -96,6 +97,7 @@ def test_a_signal_that_reaches_another_thread_is_passed_on_too(run: Run, tmp_pat
     assert status == 5
 
 
+@pytest.mark.slow
 def test_a_command_runs_once_in_a_period(nightly: Callable[..., tuple[int, str]]) -> None:
     assert nightly(4)[0] == 1
     count, said = nightly(verbosity=2)
@@ -109,11 +111,13 @@ def test_once_is_silent_when_there_is_nothing_to_say(nightly: Callable[..., tupl
     assert [nightly(), nightly()] == [(1, ""), (1, "")]
 
 
+@pytest.mark.slow
 def test_a_run_that_a_shutdown_cuts_short_is_started_again(nightly: Callable[..., tuple[int, str]]) -> None:
     assert nightly(143, then=f"kill -TERM {os.getpid()}; while :; do sleep 0.01; done;")[0] == 1
     assert [nightly()[0], nightly()[0]] == [2, 2]
 
 
+@pytest.mark.slow
 def test_a_run_whose_machine_was_lost_is_taken_up_a_few_times(nightly: Callable[..., tuple[int, str]]) -> None:
     counts = []
     for _ in range(4):
@@ -122,6 +126,7 @@ def test_a_run_whose_machine_was_lost_is_taken_up_a_few_times(nightly: Callable[
     assert counts == [1, 2, 3, 3]
 
 
+@pytest.mark.slow
 def test_the_period_passes_also_while_there_is_no_group_and_whatever_a_clock_says(
     nightly: Callable[..., tuple[int, str]],
 ) -> None:
@@ -133,6 +138,7 @@ def test_the_period_passes_also_while_there_is_no_group_and_whatever_a_clock_say
     assert nightly()[0] == 3
 
 
+@pytest.mark.slow
 def test_a_run_that_was_missed_is_told(nightly: Callable[..., tuple[int, str]]) -> None:
     nightly()
     change("started = started - 200000")

@@ -24,6 +24,8 @@ from tests.support.nodes import eventually, read, write
 
 from .test_backups import MANIFEST, command
 
+pytestmark = pytest.mark.slow
+
 Site = Callable[..., NodeConfig]
 
 

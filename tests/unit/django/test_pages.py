@@ -78,6 +78,7 @@ def _clean(database: Any) -> Iterator[None]:
     batches.execute(["DROP TABLE IF EXISTS raftsqlite_keys"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_clean")
 def test_the_page_of_keys() -> None:
     assert run("keys.md", {}) == 7
@@ -109,6 +110,7 @@ def test_the_page_of_writes_without_waiting(capsys: pytest.CaptureFixture[str]) 
     assert capsys.readouterr().out == "a Event was not written: SQLITE_FULL\n"
 
 
+@pytest.mark.slow
 def test_the_page_of_the_cache(tmp_path: Path) -> None:
     names: dict[str, Any] = {"DATABASES": {}}
     settings, sessions, *_ = blocks("cache.md", "python")
@@ -235,6 +237,7 @@ def test_the_certificates_of_a_page_are_made(page: str, tmp_path: Path, monkeypa
         assert {path.suffix for path in Path().glob(f"*/{name}.*")} == {".key", ".pem"}
 
 
+@pytest.mark.slow
 def test_the_page_of_transactions(database: Any) -> None:
     with isolate_apps("shop"):
 

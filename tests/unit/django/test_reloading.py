@@ -55,6 +55,7 @@ def test_a_changed_file_is_noticed(watch: Any, tmp_path: Path) -> None:
     assert noticed.get(timeout=DEADLINE) == tmp_path / "views.py"
 
 
+@pytest.mark.slow
 def test_files_that_change_together_are_one_change(watch: Any, tmp_path: Path, monkeypatch: Any) -> None:
     """An editor's "save all", a checkout: the nodes must not be restarted for each file."""
     monkeypatch.setattr(reloading, "SETTLE_SECONDS", 1.0)
@@ -86,6 +87,7 @@ def test_a_receiver_of_djangos_signal_does_not_swallow_a_template(watch: Any, tm
         file_changed.disconnect(receiver)
 
 
+@pytest.mark.slow
 def test_the_projects_own_applications_are_watched_and_libraries_are_not(monkeypatch: Any) -> None:
     """Also their modules that nobody imported yet."""
     monkeypatch.setattr(FileWatch, "_run", lambda self: None)

@@ -116,6 +116,7 @@ def test_what_is_retried_can_be_chosen() -> None:
         write()
 
 
+@pytest.mark.slow
 @pytest.mark.setups("sqlite")
 def test_sixteen_threads_that_read_and_write_lose_nothing(account: Account) -> None:
     """The read-modify-write loop that plain SQLite fails at."""
@@ -310,6 +311,7 @@ def test_it_says_what_it_is() -> None:
     assert repr(retry(3)) == "retry(attempts=3, on=TransactionConflict, using='default')"
 
 
+@pytest.mark.slow
 def test_it_is_imported_without_settings() -> None:
     """As the other names are: a module of models may use it as a decorator."""
     code = "import django_raftsqlite; f = django_raftsqlite.retry()(lambda: 1); print(f.__name__)"

@@ -113,6 +113,7 @@ def test_columns_and_indexes_come_and_go(family) -> None:
     assert names == ["id", "name"]
 
 
+@pytest.mark.slow
 def test_migrations_go_back_and_forth() -> None:
     call_command("migrate", "shop", "zero", verbosity=0)
     assert not [name for name in tables() if name.startswith("shop_")]
@@ -120,6 +121,7 @@ def test_migrations_go_back_and_forth() -> None:
     assert "shop_product" in tables()
 
 
+@pytest.mark.slow
 def test_the_backends_own_tables_are_not_shown() -> None:
     """They are there, but no part of the application's schema. Keys and notices are in ordinary tables."""
     with connection.cursor() as cursor:
@@ -135,6 +137,7 @@ def test_the_backends_own_tables_are_not_shown() -> None:
     assert "raftsqlite" not in out.getvalue()
 
 
+@pytest.mark.slow
 def test_a_flush_empties_the_tables_and_the_node_goes_on() -> None:
     Account.objects.create(name="a")
     Event.objects.create(text="one")
@@ -152,6 +155,7 @@ def test_data_is_dumped_and_loaded(tmp_path) -> None:
     assert Account.objects.get().balance == 3
 
 
+@pytest.mark.slow
 def test_migrate_runs_nothing_where_it_may_not_know_what_the_group_has_applied(monkeypatch) -> None:
     """Its node may have been away, and the others may have migrated meanwhile. That nothing is to do it may find."""
 
@@ -171,6 +175,7 @@ def test_migrate_runs_nothing_where_it_may_not_know_what_the_group_has_applied(m
     call_command("migrate", "shop", verbosity=0)
 
 
+@pytest.mark.slow
 def test_a_table_with_a_very_long_generated_column_can_be_introspected() -> None:
     generated = f"c GENERATED ALWAYS AS (a IN ({', '.join(map(str, range(3500)))})) STORED"
     with connection.cursor() as cursor:

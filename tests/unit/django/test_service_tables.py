@@ -16,6 +16,8 @@ from django_raftsqlite import notices
 from django_raftsqlite.sqlite import service_tables
 from django_raftsqlite.sqlite.replay.restoring import _end_keys
 
+pytestmark = pytest.mark.slow
+
 SITE = """
 import json, sys, django
 from django.conf import settings

@@ -79,6 +79,7 @@ def scans() -> bool:
     return any("SCAN" in sql(f"EXPLAIN QUERY PLAN SELECT * FROM {QUOTED} WHERE {each}")[0][3] for each in lookups)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left", [2, 1000])
 def test_a_table_that_is_drained_at_night_gets_no_statistics_of_that_state(left: int) -> None:
     add_rows(10_001)
@@ -123,6 +124,7 @@ def raft(*words: str) -> str:
     return out.getvalue()
 
 
+@pytest.mark.slow
 def test_the_status_names_a_large_table_until_it_is_analyzed() -> None:
     steps = [
         (lambda: add_rows(9999), False),
@@ -137,6 +139,7 @@ def test_the_status_names_a_large_table_until_it_is_analyzed() -> None:
         assert (f"statistics of {TABLE} are missing or far off" in raft("status")) == expected
 
 
+@pytest.mark.slow
 def test_a_command_that_could_not_analyze_says_what_to_type(monkeypatch) -> None:
     monkeypatch.setattr(planner, "analyze", Mock(side_effect=OperationalError("no leader")))
     with pytest.raises(CommandError, match=r"rows are in place.*no leader.*raft analyze --database default"):

@@ -164,6 +164,7 @@ def test_each_mode_does_what_it_does_in_a_directory(storage, tmp_path, mode, exi
     assert use(storage) == use(FileSystemStorage(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "first", [None, b"start\n", DATA.hex().encode()[: CHUNK + 9] + b"\n"], ids=["new", "small", "large"]
 )
@@ -293,6 +294,7 @@ def test_no_write_of_an_upload_needs_the_write_lease(storage, monkeypatch):
     assert storage.store.sweep() == (1, 18)
 
 
+@pytest.mark.slow
 def test_reading_holds_only_a_few_chunks_in_memory(storage):
     source = ContentFile(bytes(40 * CHUNK))
     storage.save("large", source)
@@ -307,6 +309,7 @@ def test_reading_holds_only_a_few_chunks_in_memory(storage):
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [lambda: ContentFile(DATA), Stream], ids=["size known", "stream"])
 def test_a_file_above_the_limit_leaves_nothing(storage, make):
     storage.max_bytes = len(DATA) - 1
@@ -433,6 +436,7 @@ def test_a_deleted_file_can_be_read_to_its_end_and_brought_back_until_it_expires
     assert (content(storage, "back"), content(storage, "taken"), rows(storage)) == (DATA, b"new", (2, 5))
 
 
+@pytest.mark.slow
 def test_expired_files_go_without_a_command_and_a_few_chunks_at_a_time(storage, monkeypatch):
     storage.keep_deleted = 0
     storage.delete(storage.save("a", ContentFile(bytes(20 * CHUNK))))
@@ -495,6 +499,7 @@ def test_a_test_that_does_not_list_the_database_never_reaches_the_real_files(sto
     assert storage.listdir("") == ([], ["real"])
 
 
+@pytest.mark.slow
 def test_a_child_that_is_forked_while_a_database_is_being_opened_opens_its_own(storage):
     parents = storage.store.database
 

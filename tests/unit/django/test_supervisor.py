@@ -174,6 +174,7 @@ def test_a_dead_child_is_reported_and_restarted(make: Any) -> None:
     assert len(cluster.pids("node1")) == len(cluster.pids("node3")) == 1
 
 
+@pytest.mark.slow
 def test_a_child_that_keeps_dying_is_restarted_less_and_less_often(make: Any, tmp_path: Path) -> None:
     cluster = make()
     cluster.start()

@@ -63,6 +63,7 @@ def test_dbshell_cannot_write(shell, wrapper, capfd, sql):
     assert shell("SELECT count(*) FROM t") == "1\n"
 
 
+@pytest.mark.slow
 def test_dbshell_still_reads_when_the_settings_are_wrong(shell, wrapper):
     wrapper.settings_dict["OPTIONS"]["functions"] = "no.such.module"
     assert shell("SELECT a FROM t") == "É\n"

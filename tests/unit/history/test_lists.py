@@ -42,6 +42,7 @@ def kinds(*history: Operation) -> list[str]:
     return [anomaly.kind for anomaly in found]
 
 
+@pytest.mark.slow
 def test_what_a_correct_database_answers_passes() -> None:
     """Concurrent appends in either order, unknown ones that happened or did not, failed ones that nobody sees."""
     assert not kinds(
@@ -263,6 +264,7 @@ def test_an_append_that_no_list_has_yet_comes_after_all_that_was_read() -> None:
     )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=60)
 @given(st.integers(0, 2**32), st.integers(1, 150), st.integers(1, 12), st.integers(1, 5))
 def test_every_history_of_a_correct_database_passes(seed: int, operations: int, processes: int, keys: int) -> None:

@@ -451,6 +451,7 @@ def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, cloc
     assert (member.left, member.archiver.problem) == ([], None)
 
 
+@pytest.mark.slow
 def test_leaders_that_die_anywhere_leave_no_gap_and_nothing_twice(clock: Clock) -> None:
     """Random deaths, half-written segments and storages that are down; always one leader at a time."""
     rng = random.Random(choose_seed())
@@ -674,6 +675,7 @@ class TestSegments:
         ):
             yield name._replace(sha256=hashlib.sha256(other).hexdigest()[:32]), NAME, other
 
+    @pytest.mark.slow
     @given(st.binary(max_size=200), st.booleans())
     def test_no_bytes_are_decoded_to_anything_else(self, data: bytes, packed: bool) -> None:
         """Whoever can write to the storage gets a segment refused, and nothing else."""
@@ -682,6 +684,7 @@ class TestSegments:
         with pytest.raises(BadSegment):
             decode_segment(name, NAME, data)
 
+    @pytest.mark.slow
     def test_a_segment_that_unpacks_to_far_more_is_refused(self) -> None:
         """Before all of it is in memory."""
         data = gzip.compress(bytes(LARGEST + 2), 1)

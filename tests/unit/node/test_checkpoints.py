@@ -162,6 +162,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
     rig.settle()
 
 
+@pytest.mark.slow
 def test_readers_that_overlap_do_not_keep_it(rig: Rig) -> None:
     """There is no moment without a snapshot, so that SQLite by itself never begins the WAL anew."""
     stop = threading.Event()

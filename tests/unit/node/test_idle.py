@@ -1,9 +1,13 @@
 """An idle cluster writes nothing."""
 
+import pytest
+
 from django_raftsqlite.dbapi import Connection
 from django_raftsqlite.node import host
 from django_raftsqlite.node.cluster.leader import Leader
 from tests.support.nodes import Cluster, eventually
+
+pytestmark = pytest.mark.slow
 
 
 def test_origins_that_cannot_expire_cost_one_entry_after_each_change(tmp_path, monkeypatch):

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 HOLDER = """
 import os, pickle, signal, sys
 from types import SimpleNamespace

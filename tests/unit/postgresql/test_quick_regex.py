@@ -53,6 +53,7 @@ def test_a_piece_between_gaps_may_end_first_although_it_begins_later(local):
     assert our_answer(local, "pg2_regex(?, ?, 0)", ["abcd", ".*(abcd|b).*c.*"]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [r"\y{}\y", r"\m{}\M", r"(^|\W){}(\W|$)", r".*\y{}\y.*"])
 def test_a_list_of_whole_words_is_too_complex_only_for_the_first_version(local, form):
     pattern = "|".join(map(form.format, WORDS))

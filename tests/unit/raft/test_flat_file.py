@@ -163,6 +163,7 @@ def test_a_closed_log_is_one_file_in_the_old_format_and_an_open_one_is_not(log):
 STEPS = st.sampled_from(["add"] * 6 + ["sync"] * 4 + ["conflict", "vote", "cut", "read", "kill", "close"])
 
 
+@pytest.mark.slow
 @settings(max_examples=30, print_blob=True)
 @given(st.lists(st.tuples(STEPS, st.sampled_from([5, 5, 60_000, 300_000])), min_size=30, max_size=80))
 def test_any_history_leaves_what_a_list_in_memory_holds(steps):

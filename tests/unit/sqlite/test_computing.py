@@ -37,6 +37,7 @@ def answers(told: str) -> dict[str, str]:
     return dict(word.split(":") for word in told.split())
 
 
+@pytest.mark.slow
 def test_two_processes_of_one_machine_tell_the_same() -> None:
     here = [capabilities.mathematics(), capabilities.build(), capabilities.limits([]), capabilities.settings([])]
     there = "*[computing.mathematics(), computing.build(), computing.limits([]), computing.settings([])]"
@@ -58,6 +59,7 @@ def processor_has_fma() -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     platform.libc_ver()[0] != "glibc" or platform.machine() != "x86_64" or not processor_has_fma(),
     reason="only glibc can be told to overlook a part of the processor",

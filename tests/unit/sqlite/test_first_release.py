@@ -19,6 +19,8 @@ from django_raftsqlite.sqlite.trial.scratch import Scratch
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, statement, use_protocol
 
+pytestmark = pytest.mark.slow
+
 MANY = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000)"
 ASK = "last_insert_rowid(), changes(), total_changes()"
 

@@ -13,6 +13,8 @@ from tests.support.seeds import choose_seed
 
 from .replay import REGISTRARS
 
+pytestmark = pytest.mark.slow
+
 INSERT = "INSERT INTO t VALUES (1)"
 
 

@@ -394,6 +394,7 @@ class TestLongTexts:
             long = value(connection, f"SELECT {function}('a', 1000000, ?)", ("x" * 1_000_000,))
             assert (len(long), set(long)) == (1_000_000, {"a", "x"})
 
+    @pytest.mark.slow
     @given(
         st.sampled_from(["REPEAT", "LPAD", "RPAD"]),
         st.tuples(

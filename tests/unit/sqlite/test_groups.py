@@ -63,6 +63,7 @@ def step(machine: StateMachine, data: bytes) -> tuple[Any, ...]:
     return outcomes, machine.latest.digest, machine.latest.base
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.usefixtures("long_batches")
 def test_any_grouping_of_any_log_gives_the_same(make_replica: Callable[..., Replica], seed: int) -> None:
@@ -117,6 +118,7 @@ def test_a_largest_rowid_that_was_undone_with_its_group_is_forgotten(make_replic
     assert [step(replica.machine, data) for data in log] == first
 
 
+@pytest.mark.slow
 def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
     make_replica: Callable[..., Replica], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -155,6 +157,7 @@ def test_a_brief_group_that_is_interrupted_at_any_step_leaves_no_trace(
     assert tables(grouped.path) == tables(single.path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_group_that_runs_out_of_time_leaves_no_trace(make_replica, monkeypatch, seed):
     chance = random.Random(seed)

@@ -23,6 +23,8 @@ from django_raftsqlite.sqlite.replay.row_locks import (
     Segment,
 )
 
+pytestmark = pytest.mark.slow
+
 NAMES = "abcdefg"
 REQUESTS = [
     EVERYTHING,

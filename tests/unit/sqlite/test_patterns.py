@@ -51,6 +51,7 @@ def found(search: Callable[[object, object], object], pattern: object, text: obj
         return "no pattern"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("elsewhere")
 @given(wholes, texts)
 @settings(max_examples=300)
@@ -59,6 +60,7 @@ def test_the_other_process_gives_the_same_answers(pattern: str, text: str) -> No
         assert found(patterns.limited(_sqlite_regexp, 20.0), pattern, text) == found(_sqlite_regexp, pattern, text)
 
 
+@pytest.mark.slow
 @given(wholes, st.integers(0, 300).map(lambda size: "a" * size + "b"))
 @settings(max_examples=300)
 def test_what_is_searched_here_comes_to_an_end(pattern: str, text: str) -> None:

@@ -141,6 +141,7 @@ def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
         assert replica.rows("SELECT count(*) - 1 FROM t") == written
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("emptied", [False, True], ids=["written back", "emptied"])
 def test_a_crash_after_a_checkpoint_leaves_an_earlier_state_that_is_replayed(
     replica: Replica, tmp_path: Path, emptied: bool

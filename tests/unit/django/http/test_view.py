@@ -47,6 +47,7 @@ def test_a_program_needs_no_csrf_token_and_has_transactions_of_its_own(
     assert site.get(select, headers=EVA).json()["results"][0]["values"] == [["by HTTP"]]
 
 
+@pytest.mark.slow
 def test_a_session_of_the_site_opens_nothing(site: Client) -> None:
     site.force_login(User.objects.create_superuser("admin", password="p"))
     try:
