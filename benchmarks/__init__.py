@@ -1,0 +1,1 @@
+"""The benchmarks, one in each folder. README.md has their commands and figures."""

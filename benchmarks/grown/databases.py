@@ -20,7 +20,7 @@ from typing import Any
 
 from tests.support.setups import POSTGRESQL
 
-from ..postgresql import find_programs, make_locale, other_user
+from ..common.postgresql import find_programs, make_locale, other_user
 
 ROOT = Path(__file__).resolve().parents[2]
 ANSWER_SECONDS = 900

@@ -25,11 +25,11 @@ from rich.table import Table
 
 from tests.process.cluster import ROOT
 
-from ..contenders import processor_seconds
-from ..deployments import FILL_REAL, OPTIONS, POSTGRESQL_SETUP, RELEASED, SQLITE_SETUP, end, python_path
-from ..machine import describe
-from ..network import ENDS_WITH_PARENT
-from ..results import Verdict
+from ..common.contenders import processor_seconds
+from ..common.machine import describe
+from ..common.network import ENDS_WITH_PARENT
+from ..common.results import Verdict
+from ..site.deployments import FILL_REAL, OPTIONS, POSTGRESQL_SETUP, RELEASED, SQLITE_SETUP, end, python_path
 from . import VIEWS, missing
 
 SQLITE3 = "sqlite3"

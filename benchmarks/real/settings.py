@@ -4,8 +4,8 @@ import oscar
 from django.conf.global_settings import STORAGES
 from oscar.defaults import *  # noqa: F403
 
-from ..shop.settings import *  # noqa: F403
-from ..shop.settings import DATABASES, MIDDLEWARE
+from ..site.shop.settings import *  # noqa: F403
+from ..site.shop.settings import DATABASES, MIDDLEWARE
 
 DATABASES["default"]["ATOMIC_REQUESTS"] = True
 ROOT_URLCONF = "benchmarks.real.views"

@@ -19,7 +19,7 @@ from oscar.apps.partner.strategy import Default
 from oscar.apps.shipping.methods import Free
 from wagtail.models import Page
 
-from .. import site_views
+from ..site import views as site_views
 from . import VIEWS
 from .rows import GROUPS, PAGES, PRODUCTS, USERS
 

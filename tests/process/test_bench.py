@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import dqlite
+from benchmarks.site import dqlite
 from tests.process.cluster import ROOT
 
 

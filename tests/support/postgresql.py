@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.postgresql import PostgresqlGroup, PostgresqlMissing, installed_programs, make_locale
+from benchmarks.common.postgresql import PostgresqlGroup, PostgresqlMissing, installed_programs, make_locale
 
 
 class Postgresql(PostgresqlGroup):

@@ -8,10 +8,10 @@ import pytest
 
 pytest.importorskip("rich")
 
-from benchmarks.contenders import Contender, Sample
-from benchmarks.deployments import Round
-from benchmarks.results import Results, against_postgresql, against_sqlite3, p50, ratio
-from benchmarks.site_results import Case, judge
+from benchmarks.common.contenders import Contender, Sample
+from benchmarks.common.results import Results, against_postgresql, against_sqlite3, p50, ratio
+from benchmarks.site.deployments import Round
+from benchmarks.site.results import Case, judge
 
 OURS = [
     Contender("three: at the leader", [], ours=True, replicated=True, rival="PostgreSQL"),

@@ -1,0 +1,1 @@
+"""What several benchmarks share: the servers to compare with, the network, the workers and the tables."""
