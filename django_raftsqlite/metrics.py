@@ -8,7 +8,7 @@ may answer, and nothing needs to be summed. When another process takes over the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -25,6 +25,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector as BaseCollector
 
 from .backups.drill import last_drill
+from .migrating.watches import read_followers
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .status import aliases, has_leader, node_figures, node_status, votes
 
@@ -38,10 +39,11 @@ Values = Iterable[tuple[tuple[str, ...], Any]]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """A node's status and figures."""
+    """A node's status and figures, and the followers of its changes."""
 
     status: NodeStatus
     figures: NodeFigures
+    change_followers: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def members(self, read: Callable[[MemberStatus], Any]) -> Values:
         """Return one figure of each member, labelled with the member's address."""
@@ -315,6 +317,14 @@ FIGURES: tuple[Figure, ...] = (
         "1 while the log cannot be archived, for example because the storage fails; missing without an archive.",
         lambda s: None if s["archive"] is None else s["archive"]["problem"] is not None,
     ),
+    # The change feed
+    Figure(
+        GaugeMetricFamily,
+        "change_follower_lag",
+        "Changes of watched tables that a follower has not passed yet. Beyond 100,000, it has to reload.",
+        lambda seen: [((name,), each["lag"]) for name, each in seen.change_followers.items()],
+        ("follower",),
+    ),
     # The cache
     _counter("cache_hits", "Values that GroupCache found in this database; a process reports every 100 hits."),
     _counter("cache_misses", "Values that GroupCache did not find; a process reports every 100 misses."),
@@ -345,7 +355,8 @@ class Collector(BaseCollector):
         up = GaugeMetricFamily(UP, UP_HELP, labels=["alias"])
         for alias in aliases():
             try:
-                seen[alias] = Sample(node_status(alias), node_figures(alias))
+                status = node_status(alias)
+                seen[alias] = Sample(status, node_figures(alias), read_followers(alias, status))
             except (Error, ImproperlyConfigured):
                 up.add_metric([alias], 0)
             else:

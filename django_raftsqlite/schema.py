@@ -22,6 +22,7 @@ from .migrating.rebuild import Participant, Rebuild
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
 from .migrating.undeclared import KeepingUndeclared, Undeclared, replacing_kept
+from .migrating.watches import KeepingWatches, keeping_watches, update_watches
 from .postgresql.collation.companions import Companion
 from .postgresql.collation.editor import COLLATION_OPERATION, missing_companions, update_companions
 from .postgresql.inverted.editor import KeepingEntries, reconcile
@@ -54,7 +55,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
     """Whether a migration may get past SQL that only PostgreSQL understands."""
     being_removed: frozenset[str] = frozenset()
     """The name of the constraint that the running rebuild is meant to drop."""
-    _participants: tuple[type[Participant], ...] = (KeepingUndeclared, KeepingEntries)
+    _participants: tuple[type[Participant], ...] = (KeepingWatches, KeepingUndeclared, KeepingEntries)
     """What takes part in each rebuild, from the outermost to the innermost."""
     _rebuild: Rebuild | None = None
     _missing_companions: list[Companion] | None = None
@@ -81,6 +82,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         self.connection.connection.keep_turn()
         self._wrappers: list[Any] = [Skipper(self)] if self.skips_foreign_sql else []
         self._wrappers += [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
+        self._wrappers.append(partial(keeping_watches, self))
         self.connection.execute_wrappers += self._wrappers
         return self
 
@@ -101,6 +103,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                         drop_references(self, table)
                     self._check()
                     self._update_derived_indexes()
+                    update_watches(self, final=True)
             except BaseException as error:
                 BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
                 raise

@@ -44,6 +44,7 @@ SECTIONS = [
         "See [writes without waiting](batches.md).",
         "later.insert later.update later.flush batches.execute batches.send batches.flush batches.Result()",
     ),
+    ("Changes", "See [following changes](changes.md).", "changes.Watch changes.Unwatch changes.follow"),
     ("Keys", "See [keys](keys.md).", "keys.Namespace:* keys.Entry()"),
     (
         "Notices and the channel layer",

@@ -97,5 +97,7 @@ LOCK_SEGMENTS_SINCE = 8
 
 # Version 9
 
+CHANGE_FEED_SINCE = 9
+"""Tables may be watched. The change feed's triggers and table take no part in row locks and footprints."""
 ENCRYPTED_ARCHIVE_SINCE = 9
 """Segments of the archive may be encrypted. A leader of an older release would delete such a segment as damaged."""

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from django.db import transaction
 
-from ..sqlite.service_tables import PREFIX
+from ..sqlite.service_tables import CHANGES, PREFIX
 from ..sqlite.sql.create_table import Clause, clauses_of, split
 from ..sqlite.text import folded, names, quoted
 
@@ -16,9 +16,10 @@ _TABLE = """
 SELECT name, sql FROM sqlite_schema
 WHERE type = 'table' AND name = ? COLLATE NOCASE AND sql NOT LIKE 'CREATE VIRTUAL%'
 """
-_PARTS = """
+_PARTS = f"""
 SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
-WHERE (type = 'trigger' OR type = 'index' AND tbl_name = ? COLLATE NOCASE) AND sql NOT NULL ORDER BY rowid
+WHERE (type = 'trigger' OR type = 'index' AND tbl_name = ? COLLATE NOCASE) AND sql NOT NULL
+AND name NOT GLOB '{CHANGES}*' ORDER BY rowid
 """
 _VIEWS_AND_TRIGGERS = f"""
 SELECT type, name, lower(tbl_name), sql FROM sqlite_schema
@@ -41,7 +42,7 @@ class Part(NamedTuple):
 
 
 class Table(NamedTuple):
-    """A table's definition and ``parts``, which are its indexes and all triggers that name it."""
+    """A table's definition and ``parts``, which are its indexes and all triggers that name it, but a watch's."""
 
     name: str
     clauses: list[Clause]

@@ -6,7 +6,7 @@ from project.settings import DATABASES, INSTALLED_APPS, STORAGES, TEMPLATES
 INSTALLED_APPS = ["demo", *INSTALLED_APPS, "django_tasks_db"]
 ROOT_URLCONF = "demo.urls"
 MEDIA_URL = "/media/"
-TEMPLATES[0]["OPTIONS"]["context_processors"].append("demo.context.bestsellers")
+TEMPLATES[0]["OPTIONS"]["context_processors"] += ["demo.context.bestsellers", "demo.stock.low_stock"]
 
 DATABASES["cache"] = {"ENGINE": "django_raftsqlite", "OPTIONS": {"follows": "default"}}
 DATABASES["files"] = {

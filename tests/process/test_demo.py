@@ -62,7 +62,7 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
 
     def counted(page):
         page.goto("/?category=Planners")
-        return page.locator(".best small").inner_text()
+        return page.locator(".best small").first.inner_text()
 
     frames = []
     pids, leader = demo.ready(), demo.leader()
@@ -95,4 +95,10 @@ def test_pictures_orders_tasks_and_the_cache_are_shared_and_outlive_the_leader(d
     placed = [re.search(r"customer (\d+)", frame["html"])[1] for frame in frames if frame["event"] == "placed"]
     assert placed == [str(number) for number in range(len(names))]
     assert watcher.evaluate("document.documentElement.scrollWidth") == 390
+
+    def followed():
+        buyer.goto("/")
+        return buyer.locator("#low small").inner_text()
+
+    until(lambda: "update of" in followed() and demo.raft_address(leader) not in followed(), followed)
     assert not [line for line in demo.lines if "Traceback" in line]

@@ -139,7 +139,7 @@ def test_an_import_upwards_is_found(
     assert faults(path) != []
 
 
-SERVICES = {"batches", "cache", "channels", "http", "jobs", "keys", "later", "locks", "notices", "storage"}
+SERVICES = {"batches", "cache", "changes", "channels", "http", "jobs", "keys", "later", "locks", "notices", "storage"}
 CORE = {"dbapi", "node", "raft", "sqlite"}
 SQL_TOOLS = ("sqlite.text.", "sqlite.sql.pragmas", "sqlite.file.copying.NoSpace", "sqlite.file.copying.need_space")
 """What the HTTP API may import all the same. These know neither a node nor its file."""

@@ -1,4 +1,4 @@
-"""``manage.py runserver`` of the demo: pages, WebSockets and a worker for tasks, in one process for each node."""
+"""``manage.py runserver`` of the demo: pages, WebSockets, a worker and a follower, in one process for each node."""
 
 import threading
 import time
@@ -15,6 +15,7 @@ from django.urls import path
 from shop.models import Product
 
 from demo.orders import OrdersConsumer
+from demo.stock import follow_stock
 
 
 class Command(BaseCommand):
@@ -48,6 +49,7 @@ class Command(BaseCommand):
         try:
             while not _is_seeded():
                 time.sleep(0.5)
+            threading.Thread(target=follow_stock, daemon=True).start()
             call_command("raft", "worker")
         except KeyboardInterrupt:
             pass

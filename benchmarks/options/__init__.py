@@ -1,0 +1,1 @@
+"""What a watched table and an encrypted backup cost."""

@@ -1,0 +1,280 @@
+"""A follower gets every committed change of a watched table, or is told to reload."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+from contextlib import closing
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from functools import partial
+from uuid import UUID
+
+import pytest
+from django.core.management import call_command
+from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, transaction
+from django.db.migrations.state import ProjectState
+from django.db.migrations.writer import OperationWriter
+from django.db.transaction import TransactionManagementError
+from shop.models import Product
+
+from django_raftsqlite import changes
+from django_raftsqlite.changes import Unwatch, Watch, follow
+from django_raftsqlite.metrics import exposition
+from django_raftsqlite.migrating import watches
+from tests.support.projects import block
+from tests.support.seeds import choose_seed
+
+from . import test_random_migrations as generated
+from .test_in_place import begin, migrate, sql
+
+BOTH = pytest.mark.setups("postgresql", "sqlite")
+
+
+@pytest.fixture(autouse=True)
+def _clean(database):
+    yield
+    ours = "name GLOB 'raftsqlite_changes*' OR name = 'raftsqlite_followers' OR name REGEXP '^(place|random)_'"
+    with connection.constraint_checks_disabled():
+        for kind, name in sql(f"SELECT type, name FROM sqlite_schema WHERE type <> 'index' AND ({ours})"):
+            sql(f'DROP {kind} IF EXISTS "{name}"')
+
+
+@pytest.fixture
+def state(database):
+    made = migrate(begin(), Watch("Row"))
+    assert news(made.apps.get_model("place.Row")) == ["missed"]
+    return made
+
+
+@pytest.fixture
+def row(state):
+    return state.apps.get_model("place.Row")
+
+
+def news(*followed, name="test"):
+    found = []
+    for batch in follow(name, *followed, timeout=0):
+        found += ["missed"] * batch.missed + [(each.operation, each.key) for each in batch.changes]
+    return found
+
+
+def test_the_manual_is_right(monkeypatch):
+    monkeypatch.setattr(changes, "follow", partial(follow, timeout=0))
+    names = {"index": {0: "stale"}}
+    exec(block("changes.md", "operations"), names)
+    with connection.schema_editor() as editor:
+        names["operations"][0].database_forwards("shop", editor, None, Product._meta)
+    ink, pen = (Product.objects.create(sku=name, name=name, price=1) for name in ("ink", "pen"))
+    exec(block("changes.md", "batch"), names)
+    assert names["index"] == {ink.pk: "ink", pen.pk: "pen"}
+    pen.delete()
+    Product.objects.update(name="blue")
+    exec(block("changes.md", "batch"), names)
+    assert names["index"] == {ink.pk: "blue"}
+
+
+@BOTH
+def test_every_committed_write_is_reported_in_order(row, monkeypatch):
+    monkeypatch.setattr(changes, "BATCH_CHANGES", 2)
+    assert row.objects.create(owner_id=1).pk == 3
+    assert row.objects.filter(pk=1).update(name="b") == 1
+    with transaction.atomic():
+        sql("UPDATE OR IGNORE place_row SET rowid = 7 WHERE id = 2")
+        with transaction.atomic():
+            row.objects.all().delete()
+            transaction.set_rollback(True)
+    assert news(row) == [("insert", 3), ("update", 1), ("delete", 2), ("insert", 7)]
+    sql("DELETE FROM place_row")
+    assert sorted(news(row)) == [("delete", 1), ("delete", 3), ("delete", 7)]
+    assert news(row) == []
+
+
+def test_a_cascade_of_the_database_is_reported(state):
+    table = "CREATE TABLE place_raw (id INTEGER PRIMARY KEY, of REFERENCES place_row ON DELETE CASCADE)"
+    model = migrations.CreateModel("Raw", [("id", models.AutoField(primary_key=True))], {"managed": False})
+    with pytest.raises(NotSupportedError, match="place_raw cannot be watched"):
+        migrate(state, model, Watch("Raw"))
+    raw = migrate(state, model, migrations.RunSQL(table), Watch("place.Raw")).apps.get_model("place.Raw")
+    sql("INSERT INTO place_raw VALUES (5, 1)")
+    news(raw)
+    with transaction.atomic():
+        sql("DELETE FROM place_row")
+    assert news(raw) == [("delete", 5)]
+
+
+def test_transactions_on_a_watched_table_run_side_by_side_and_report_in_commit_order(row, elsewhere):
+    with transaction.atomic():
+        row.objects.filter(pk=1).update(name="first")
+        early = row.objects.create(owner_id=1).pk
+        late = elsewhere(transaction.atomic(lambda: row.objects.create(owner_id=2).pk))
+        row.objects.filter(pk=2).delete()
+    first, *rest = news(row)
+    assert (first, sorted(rest)) == (("insert", late), [("delete", 2), ("insert", early), ("update", 1)])
+
+
+def test_a_watched_table_keeps_its_direct_writes(row):
+    connection.connection.forget_schema()
+    schema = connection.connection.schema()
+    assert "place_row" not in schema.reacting | schema.spreading
+
+
+KEYS = [
+    (models.UUIDField, UUID(int=5)),
+    (models.TextField, "0'5"),
+    (models.BinaryField, b"\0\xff"),
+    (models.DateField, date(2026, 1, 2)),
+    (models.DateTimeField, datetime(2026, 1, 2, 3, tzinfo=UTC)),
+    (partial(models.DecimalField, max_digits=5, decimal_places=2), Decimal("1.10")),
+]
+
+
+@BOTH
+@pytest.mark.parametrize("parts", [*([each] for each in KEYS), KEYS])
+def test_a_key_equals_the_objects_pk(parts):
+    fields = {f"f{place}": kind(primary_key=len(parts) == 1) for place, (kind, _) in enumerate(parts)}
+    values = {name: value for name, (_, value) in zip(fields, parts, strict=True)}
+    if len(parts) > 1:
+        fields["pk"] = models.CompositePrimaryKey(*reversed(fields))
+    create = migrations.CreateModel("Keyed", [*fields.items()], {"db_table": "place_It's Ä"})
+    model = migrate(ProjectState(), create, Watch("Keyed")).apps.get_model("place.Keyed")
+    news(model)
+    pk = model.objects.create(**values).pk
+    assert news(model) == [("insert", pk)]
+
+
+def test_one_follower_of_a_name_runs_and_an_unfinished_batch_comes_again(row, elsewhere):
+    row.objects.filter(pk=1).delete()
+    with closing(follow("test", row)) as first:
+        assert next(first).changes == [("place_row", 1, "delete")]
+        assert elsewhere(lambda: news(row)) == []
+        assert elsewhere(lambda: news(row, name="other")) == ["missed"]
+    assert news(row) == [("delete", 1)]
+
+
+def test_a_follower_that_has_lost_its_lock_stores_no_position(row):
+    row.objects.filter(pk=1).delete()
+    with closing(follow("test", row, timeout=0)) as batches:
+        first = next(batches)
+        call_command("raft", "unlock", "follower test", "--yes", stdout=io.StringIO())
+        assert list(batches) == [first]
+
+
+def test_the_changes_are_bounded_and_who_falls_behind_reloads(monkeypatch):
+    monkeypatch.setattr(watches, "MOST_KEPT", 50)
+    row, other = map(migrate(begin(), Watch("Row"), Watch("Other")).apps.get_model, ["place.Row", "place.Other"])
+    news(row), news(other, name="slow")
+    for _ in range(8):
+        other.objects.bulk_create(other() for _ in range(40))
+        assert news(row) == []
+    assert sql("SELECT count(*) <= 150 FROM raftsqlite_changes") == [(True,)]
+    assert news(other, name="slow") == news(row, other) == ["missed"]
+
+
+BY_HAND = """
+ALTER TABLE place_row RENAME TO place_old;
+CREATE TABLE place_row (id INTEGER PRIMARY KEY, name, owner_id);
+INSERT INTO place_row SELECT id, name, owner_id FROM place_old;
+DROP TABLE place_old;
+"""
+MIGRATIONS = {
+    "in place": [migrations.AddField("row", "new", models.IntegerField(db_default=5))],
+    "rebuild": [migrations.AlterField("row", "name", models.IntegerField(null=True, unique=True))],
+    "renamed key": [migrations.RenameField("row", "id", "number")],
+    "renamed and rebuilt": [
+        migrations.AlterModelTable("row", "place_new"),
+        migrations.AlterField("row", "name", models.TextField(null=True, unique=True)),
+    ],
+    "other key": [
+        migrations.RemoveField("row", "id"),
+        migrations.AddField("row", "k", models.AutoField(primary_key=True)),
+    ],
+    "by hand": [migrations.RunSQL(BY_HAND)],
+    "interrupted watch": [Unwatch("Row"), Watch("Row")],
+}
+
+
+@pytest.mark.slow
+@BOTH
+@pytest.mark.parametrize("atomic", [True, False])
+@pytest.mark.parametrize("kind", MIGRATIONS)
+def test_a_watch_survives_a_migration_and_its_follower_reloads(state, kind, atomic):
+    sql("UPDATE place_row SET name = id")
+    row = migrate(state, *MIGRATIONS[kind], atomic=atomic).apps.get_model("place.Row")
+    assert news(row) == ["missed"]
+    pk = row.objects.create(owner_id=1).pk
+    assert news(row) == [("insert", pk)]
+    assert sql("SELECT name FROM raftsqlite_changes_tables") == [(row._meta.db_table,)]
+
+
+@pytest.mark.slow
+@BOTH
+def test_no_random_migration_changes_a_row_unnoticed():
+    make, key = generated.Generator(random.Random(choose_seed())), ("id", models.AutoField(primary_key=True))
+    state, before = ProjectState(), None
+    operations = [
+        migrations.CreateModel("Owner", [key]),
+        migrations.CreateModel("Row", [key, (generated.NAMES[0], models.IntegerField(null=True))]),
+        migrations.RunSQL("INSERT INTO random_owner VALUES (1), (2); INSERT INTO random_row (id) VALUES (1);"),
+        Watch("Row"),
+    ]
+    for _ in range(30):
+        for operation in operations if generated.run(connection, state, operations) else ():
+            operation.state_forwards("random", state)
+        row, now = state.apps.get_model("random.Row"), sql("SELECT * FROM random_row")
+        assert news(row) or now == before, operations
+        sql("UPDATE random_row SET id = id")
+        assert news(row) == [("update", 1)], operations
+        before, operations = now, [make.operation(state)]
+
+
+def test_other_migrations_cause_no_reload(state, row):
+    index = migrations.AddIndex("row", models.Index(fields=["name"], name="by_name"))
+    migrate(state, index, migrations.DeleteModel("Other"), migrations.RunSQL("DELETE FROM place_row WHERE id = 1"))
+    assert news(row) == [("delete", 1)]
+
+
+def test_a_table_without_its_triggers_is_not_followed_silently(state, row):
+    for end in (
+        lambda: sql("DROP TRIGGER raftsqlite_changes_on_insert_place_row"),
+        lambda: migrate(state, Unwatch("Row")),
+    ):
+        end()
+        with pytest.raises(ProgrammingError, match=r'Add Watch\("place.Row"\)'):
+            news(row)
+        migrate(state, Watch("Row"))
+        assert news(row) == ["missed"]
+
+
+def test_a_child_needs_the_watch_of_its_parent(state):
+    link = models.OneToOneField("place.Other", models.CASCADE, parent_link=True, primary_key=True)
+    state = migrate(state, migrations.CreateModel("Child", [("link", link)], bases=("place.other",)), Watch("Child"))
+    with pytest.raises(ProgrammingError, match="place_other is not watched"):
+        news(state.apps.get_model("place.Child"))
+
+
+def test_mistakes_are_named(monkeypatch):
+    with pytest.raises(TypeError, match="a name and model classes"):
+        follow(Product)
+    with pytest.raises(ProgrammingError, match="not watched"):
+        news(Product)
+    with pytest.raises(TransactionManagementError, match="inside the loop"), transaction.atomic():
+        news(Product)
+    monkeypatch.setattr(watches, "CHANGE_FEED_SINCE", 1000)
+    with pytest.raises(NotSupportedError, match="Start all members"):
+        migrate(begin(), Watch("Row"))
+
+
+def test_a_watch_can_be_squashed():
+    assert OperationWriter(Watch("Row")).serialize()[1] == {"import django_raftsqlite.changes"}
+
+
+def test_the_status_and_the_metrics_show_the_lag(row):
+    row.objects.update(name="new")
+    text, data = io.StringIO(), io.StringIO()
+    call_command("raft", "status", stdout=text)
+    call_command("raft", "status", "--format=json", stdout=data)
+    assert 'The follower "test" of default is 2 changes behind, and does not run.' in text.getvalue()
+    assert json.loads(data.getvalue())["change_followers"] == {"test": {"lag": 2, "running": False}}
+    assert b'raftsqlite_change_follower_lag{alias="default",follower="test"} 2.0' in exposition()[0]
