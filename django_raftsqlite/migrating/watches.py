@@ -142,11 +142,11 @@ def _triggers(table: str, key: Sequence[str]) -> list[str]:
         return f"INSERT INTO {CHANGES} VALUES ({change});"
 
     rekeyed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in key)
-    on = f"ON {quoted(table)}"
+    on, names = f"ON {quoted(table)}", ", ".join([*key, "rowid", "_rowid_", "oid"])
     kinds = {
         "insert": (f"INSERT {on}", append("new", "insert")),
         "update": (f"UPDATE {on} WHEN NOT ({rekeyed})", append("new", "update")),
-        "rekey": (f"UPDATE {on} WHEN {rekeyed}", append("old", "delete") + append("new", "insert")),
+        "rekey": (f"UPDATE OF {names} {on} WHEN {rekeyed}", append("old", "delete") + append("new", "insert")),
         "delete": (f"DELETE {on}", append("old", "delete")),
     }
     return [

@@ -8,7 +8,9 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from ..determinism.connections import Connection
 from ..entry import SQLiteValue
+from ..service_tables import CHANGES
 from ..text import MAX_CACHED_LENGTH, quoted
 
 _ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RETURNING [\w"., ]+)?')
@@ -16,16 +18,19 @@ _ONE_ROW = re.compile(r'INSERT INTO "(\w+)" \([\w", ]+\) VALUES \([?, ]+\)(?: RE
 
 _MAX_CACHED = 1024
 _INTEGER, _FLOAT = struct.Struct(">Bq"), struct.Struct(">Bd")
+_NEWEST_CHANGE = f"SELECT * FROM {CHANGES} ORDER BY id DESC LIMIT 1"
+_CHANGE_HEADER = b"T\4\1\0\0\0" + CHANGES.encode() + bytes([0, apsw.SQLITE_INSERT, 1])  # 1: a trigger wrote it
 
 
 class Target(NamedTuple):
-    """A table in which a single-row INSERT changes nothing but the new row.
+    """A table in which a single-row INSERT changes nothing but the new row, and the change feed if it is watched.
 
     ``query`` reads that row by rowid, and ``header`` is the header of the changeset.
     """
 
     query: str
     header: bytes
+    is_watched: bool
 
 
 class Inserts:
@@ -35,7 +40,7 @@ class Inserts:
     a statement can be handled here depends only on the SQL and the schema.
     """
 
-    def __init__(self, connection: apsw.Connection) -> None:
+    def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._targets: dict[str, Target | None] = {}
 
@@ -56,19 +61,28 @@ class Inserts:
         return target
 
     def changeset(self, target: Target, rowid: int | None) -> bytes | None:
-        """Return the changeset of the row that was just inserted, or None if Python cannot read the row."""
+        """Return the changeset of the row that was just inserted, or None if that takes a session."""
         try:
             rows: Any = self._connection.execute(target.query, (rowid,)).fetchall()
         except UnicodeDecodeError:
             return None
-        return b"".join([target.header, *map(_encoded, rows[0])]) if rows else None
+        if not rows or (target.is_watched and self._connection.counters.written() != 2):  # old changes were deleted
+            return None
+        parts = [target.header, *map(_encoded, rows[0])]
+        if target.is_watched:
+            parts += [_CHANGE_HEADER, *map(_encoded, self._connection.execute(_NEWEST_CHANGE).get)]
+        return b"".join(parts)
 
     def _look_up(self, table: str) -> Target | None:
-        # The table must have no trigger and no ON CONFLICT clause, and the primary key must be the rowid.
+        # The table must have no trigger but a watch's, no ON CONFLICT clause, and the rowid as its primary key.
+        triggers: Any = self._connection.execute(
+            "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", (table,)
+        ).fetchall()
+        if not all(name.startswith(f"{CHANGES}_on_") for (name,) in triggers):
+            return None
         columns: Any = self._connection.execute(
             "SELECT c.name, c.pk, c.hidden FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c"
             " WHERE t.name = ?1 AND t.sql GLOB 'CREATE TABLE *' AND NOT instr(upper(t.sql), 'CONFLICT')"
-            " AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE)"
             " AND NOT EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk') ORDER BY c.cid",
             (table,),
         ).fetchall()
@@ -77,7 +91,7 @@ class Inserts:
             return None
         shape = bytes([len(columns), *(key for _, key, _ in columns)])
         header = b"T" + shape + table.encode() + bytes([0, apsw.SQLITE_INSERT, 0])
-        return Target(f"SELECT * FROM {quoted(table)} WHERE {quoted(keys[0])} = ?", header)
+        return Target(f"SELECT * FROM {quoted(table)} WHERE {quoted(keys[0])} = ?", header, bool(triggers))
 
 
 def _encoded(value: SQLiteValue) -> bytes:

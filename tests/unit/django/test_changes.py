@@ -11,6 +11,7 @@ from decimal import Decimal
 from functools import partial
 from uuid import UUID
 
+import apsw
 import pytest
 from django.core.management import call_command
 from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, transaction
@@ -21,8 +22,11 @@ from shop.models import Product
 
 from django_raftsqlite import changes
 from django_raftsqlite.changes import Unwatch, Watch, follow
+from django_raftsqlite.gateway import gateway
 from django_raftsqlite.metrics import exposition
 from django_raftsqlite.migrating import watches
+from django_raftsqlite.sqlite.determinism.connections import open_writer
+from django_raftsqlite.sqlite.replay.inserts import Inserts
 from tests.support.projects import block
 from tests.support.seeds import choose_seed
 
@@ -118,6 +122,24 @@ def test_a_watched_table_keeps_its_direct_writes(row):
     connection.connection.forget_schema()
     schema = connection.connection.schema()
     assert "place_row" not in schema.reacting | schema.spreading
+
+
+def test_the_quick_changeset_of_a_watched_insert_equals_sqlites(monkeypatch, tmp_path):
+    monkeypatch.setattr(watches, "MOST_KEPT", 50)
+    migrate(begin(), Watch("Row"))
+    gateway("default").copy_to(tmp_path / "copy")
+    insert, quick = 'INSERT INTO "place_row" ("owner_id") VALUES (?)', 0
+    with closing(open_writer(tmp_path / "copy", (), durable=False)) as writer:
+        inserts = Inserts(writer)
+        for _ in range(200):
+            with closing(apsw.Session(writer, "main")) as session:
+                session.attach()
+                writer.counters.restart(marked=True)
+                writer.execute(insert, (1,))
+                found = inserts.changeset(inserts.target(insert), writer.last_insert_rowid())
+                assert found in (None, session.changeset())
+                quick += found is not None
+    assert quick == 198
 
 
 KEYS = [
