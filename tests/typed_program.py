@@ -8,8 +8,10 @@ from __future__ import annotations
 from typing import assert_type
 
 from django.db import OperationalError
+from django.db.models import Model
 
 from django_raftsqlite import LockLost, Unavailable, concurrent, node_status, reads, retry, session_token
+from django_raftsqlite.changes import follow
 from django_raftsqlite.keys import Entry, Namespace
 from django_raftsqlite.locks import Held, lock
 
@@ -70,3 +72,8 @@ def mistakes_are_reported() -> None:
     retry(on="conflict")  # type: ignore[arg-type]
     lock("stock", wait="long")  # type: ignore[arg-type]
     node_status()["leeder"]  # type: ignore[typeddict-item]
+
+
+def deleted_keys(model: type[Model]) -> list[int]:
+    batches = follow("audit", model, timeout=0)
+    return [change.key for batch in batches for change in batch.changes if change.operation == "delete"]

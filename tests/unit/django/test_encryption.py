@@ -9,8 +9,11 @@ import sys
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from django_raftsqlite.backups.archived_log import Log
+from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.configuration import configure
+from django_raftsqlite.node.log.archive_segments import encode_segment
 from django_raftsqlite.verdict import _of_keys
 
 TEXT = new_key()
@@ -66,3 +69,14 @@ def test_the_status_names_each_member_that_cannot_read_what_another_writes():
     keys = {"a": ["new", "old"], "b": ["old", "new"], "c": ["old"], "d": [], "e": "no file"}
     assert [each.text[0] for each in _of_keys(keys)] == ["c", "d", "e"]
     assert not list(_of_keys({"a": [], "b": []}))
+
+
+def test_a_plain_segment_after_an_encrypted_one_is_read_with_a_warning(key, tmp_path, caplog):
+    place, archive = Folder(tmp_path), bytes(16)
+    for index in (1, 2, 3):
+        name, data = encode_segment(archive, [(index, 1, b"")])
+        place.write(name.path(archive), io.BytesIO(key.encrypted(data) if index == 2 else data), int)
+    assert [entry[0] for entry in Log(place, archive.hex(), key=key).entries(1)] == [1, 2, 3]
+    assert [str(name) in each for each in caplog.messages if "not encrypted" in each] == [True]
+    with pytest.raises(UnusableKey):  # it must not pass for the archive's end
+        list(Log(place, archive.hex()).entries(1))
