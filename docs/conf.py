@@ -14,7 +14,7 @@ version = release = version_of("django-raftsqlite")
 
 extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}
-exclude_patterns = ["_build"]
+exclude_patterns = ["_build", "changelog-old.md"]  # the changelog's page includes it
 
 myst_heading_anchors = 3
 myst_enable_extensions = ["colon_fence"]
@@ -36,7 +36,7 @@ def add_directives(_app: Sphinx, name: str, source: list[str]) -> None:
     if name == "changelog":
         source[0] = (
             "```{include} ../CHANGELOG.md\n:relative-docs: docs/\n:end-before: '## Earlier releases'\n```\n"
-            "```{include} ../CHANGELOG-old.md\n:relative-docs: docs/\n:start-line: 3\n```\n"
+            "```{include} changelog-old.md\n:start-line: 3\n```\n"
         )
     elif name == "index":
         introduction, *sections = source[0].split("\n## ")
