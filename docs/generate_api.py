@@ -40,7 +40,7 @@ SECTIONS = [
     ),
     ("Locks", "See [locks](locks.md).", "locks.lock locks.Held():atomic,check"),
     (
-        "Writes without waiting",
+        "Queued writes",
         "See [writes without waiting](batches.md).",
         "later.insert later.update later.flush batches.execute batches.send batches.flush batches.Result()",
     ),

@@ -51,7 +51,7 @@ def test_the_manual_states_the_rule() -> None:
         f"at most {costs.FACTOR} times as much as the plain SQL, plus {costs.SPARE_STEPS:,} of SQLite's steps. "
         f"A call of Python counts as {costs.STEPS_PER_CALL} steps. "
         f"Each search vector that only the plain SQL makes adds {costs.STEPS_PER_VECTOR:,} to its cost."
-    ) in (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text()
+    ) in (Path(__file__).parents[2] / "docs" / "contributing.md").read_text()
 
 
 def test_steps_and_calls_share_one_budget() -> None:
