@@ -55,8 +55,10 @@ def layer_of(path: Path) -> str:
 
 
 def below(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
-    """All that is in a file, functions included; without ``types`` not what is only there for the type checker."""
+    """All statements of a file, functions included; without ``types`` not what only the type checker sees."""
     for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.expr):
+            continue
         if types or not (isinstance(child, ast.If) and ast.unparse(child.test).endswith("TYPE_CHECKING")):
             yield child
             yield from below(child, types=types)
