@@ -28,5 +28,6 @@ def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path, contender,
     assert done.returncode == 0, done.stderr
     assert "pages, 1 visitor, hosts 2 ms apart" in done.stdout
     assert done.stdout.count(" none ") == 4, "no request has failed"
+    assert "the stock matches the orders" in done.stdout
     assert label in ElementTree.parse(chart).getroot().itertext()
     assert list(tmp_path.iterdir()) == [chart]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -93,6 +94,13 @@ def test_the_shops_rates_and_latencies_must_meet_their_targets_without_a_failed_
     by_name = {"PostgreSQL": orders(100, 10), "local": ours}
     verdicts = judge({Case("rush", 0.5): by_name, Case("alone", 0.5): by_name})
     assert [(round(verdict.found, 2), verdict.met) for verdict in verdicts] == expected
+
+
+@pytest.mark.parametrize(("seconds", "met"), [(0.4, True), (0.6, False)])
+def test_the_busiest_node_is_judged_by_its_time_for_each_request(seconds: float, met: bool) -> None:
+    ours, theirs = replace(orders(50, 10)[0], node=seconds), replace(orders(100, 10)[0], node=1)
+    (verdict,) = judge({Case("cores-48", 0.5): {"PostgreSQL": [theirs], "postgresql-setup": [ours]}})
+    assert (verdict.found, verdict.met) == (pytest.approx(2 * seconds), met)
 
 
 def test_the_large_shop_is_judged_against_the_small_one() -> None:
