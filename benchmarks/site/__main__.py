@@ -48,6 +48,8 @@ RACES = {
     tuple(REAL_MIXES): MAIN,
 }
 """The contenders in each group of mixes, unless the command line names others."""
+SITES = (tuple(mix for mix in MIXES if mix not in REAL_MIXES), tuple(REAL_MIXES))
+"""The mixes of each site. Contenders from the command line start once for each."""
 IDLE_LIMIT = 2.0
 LEGEND = """\
 "ratio" is the rate relative to PostgreSQL's in the same round. Times are in milliseconds. "processor" is the time of
@@ -70,7 +72,7 @@ def main() -> int:
                 wheel.extractall(folder / "released")
         with closing(Network()) as network:
             results: Results = {}
-            for mixes, names in RACES.items():
+            for mixes, names in (dict.fromkeys(SITES, ()) if options.contenders else RACES).items():
                 cases = [Case(mix, trip) for mix in mixes if mix in options.mixes for trip in options.round_trips]
                 peer = (DQLITE,) if options.dqlite and "rush" in mixes else ()
                 measured = race(console, folder, network, options, cases, options.contenders or (*names, *peer))
