@@ -10,6 +10,8 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
+from tests.support.deadlines import scaled
+
 Weights = Mapping[str, int]
 """How often a visitor asks for each view."""
 
@@ -32,7 +34,7 @@ MIXES: dict[str, Sequence[Weights]] = {
     "locked": [{"locked": 1}] * 8 + [{"count": 1}],
     **REAL_MIXES,
 }
-TIMEOUT_SECONDS = 60.0
+TIMEOUT_SECONDS = scaled(60)
 
 
 class RequestFailed(Exception):
