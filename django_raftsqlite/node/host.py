@@ -24,6 +24,7 @@ from ..raft.storage.log import LogFault, StateMismatch
 from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
+from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.wellformed import check_item
 from ..sqlite.trial.scratch import Scratch
@@ -319,7 +320,7 @@ class HostedNode(Calls):
         by_prefix = sorted(parts, key=lambda part: -len(part.prefix))
         self._handlers = [(part.prefix, part.on_message) for part in by_prefix if part.on_message]
         if suspect is not None:
-            self._file_health.distrust(suspect)
+            self._file_health.distrust(suspect, digest=self._note.digest)
         self._note.begin()
         machine.file.observe_checkpoints(self._note.written_back)
 
@@ -667,10 +668,22 @@ class HostedNode(Calls):
 
     def on_wrong_file(self, error: Distrust) -> None:
         reason = str(error)
-        if isinstance(error, ForeignWrite) and error.replaced and self.alone():
-            self._note.replaced()
-            reason += ". Restart this process to continue with the file that is there at that time"
+        if isinstance(error, ForeignWrite) and self.alone():
+            reason += (
+                f". Restart this process to continue with the file that is there at that time (process {os.getpid()} "
+                "hosts the node), or put the former file back"
+            )
         self.distrust(reason)
+
+    def expect_file(self, expected: Expected | None) -> bool:
+        self._note.expect(expected if self.alone() else None)
+        return self._note.is_in_place()
+
+    def on_renewed(self) -> None:
+        self._file_health.reopen_readers()
+
+    def on_touched(self, reason: str) -> None:
+        self._driver.call(self._startup_comparison.begin, reason)
 
     def on_adopted(self, reason: str, index: int) -> None:
         logger.warning("node %s: %s. %s", self.config.address, reason, ADOPTED)
@@ -732,13 +745,18 @@ class HostedNode(Calls):
             )
             self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
-            if self._backends is not None and self.reopens:
-                with suppress(RuntimeError):  # without a thread, the backends try again later
-                    self._backends.reopener.schedule()
+            if self.reopens:
+                self.reopen()
+
+    def reopen(self) -> None:
+        self.reopens = True
+        if self._backends is not None:
+            with suppress(RuntimeError):  # without a thread, the backends try again later
+                self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:
-            self._file_health.distrust(reason, index, applied=self._applied.index)
+            self._file_health.distrust(reason, index, applied=self._applied.index, digest=self._applier.state.digest)
 
     def stop_applying(self) -> None:
         self._applier.halt()

@@ -9,6 +9,7 @@ from ..raft.config import RaftView
 from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
+from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
 from .status_types import ApplyingStatus, ReleaseStatus
 
@@ -36,6 +37,7 @@ class MemberReport(TypedDict, total=False):
     digest: str
     state: Sequence[Any]  # a log index, and the digest at that index
     verified: dict[str, Any] | None  # the result of the latest verification
+    compared: Sequence[Any] | None  # a log index, and the hash of a suspect file that was brought to that index
     log_time: int
 
     # Problems, each with its explanation
@@ -203,6 +205,18 @@ class Host(Protocol):
 
         Nothing more is applied until the file is replaced by another member's copy.
         """
+
+    def expect_file(self, expected: Expected | None) -> bool:
+        """Record for the next start which pages the file lacks, if any. Return False if the node's folder is gone."""
+
+    def on_renewed(self) -> None:
+        """Make all readers open the database anew, because its files were replaced with the same content."""
+
+    def reopen(self) -> None:
+        """Have a node that has failed closed and opened again."""
+
+    def on_touched(self, reason: str) -> None:
+        """Have the members compare their content, because this node cannot tell whether its own has changed."""
 
     def on_adopted(self, reason: str, index: int) -> None:
         """Handle another program's changes to the database file, which this single-node cluster has accepted."""

@@ -74,14 +74,12 @@ class Distrust(NodeFault):
 class ForeignWrite(Distrust):
     """Another program wrote to the database file, or replaced the file.
 
-    ``edited`` means that the program committed through SQLite, so the file is consistent. ``replaced`` means that the
-    program bypassed SQLite, so the WAL does not belong to the present file.
+    ``edited`` means that the program committed through SQLite, so the file is consistent.
     """
 
-    def __init__(self, message: str, *, edited: bool = False, replaced: bool = False) -> None:
+    def __init__(self, message: str, *, edited: bool = False) -> None:
         super().__init__(message)
         self.edited = edited
-        self.replaced = replaced
 
 
 class Damaged(Distrust):

@@ -136,7 +136,10 @@ class Origin:
 
 def create(connection: apsw.Connection) -> None:
     """Create any missing internal tables, regardless of the file's other content."""
+    # A deferred transaction would not wait for another program's write lock.
+    mode, connection.transaction_mode = connection.transaction_mode, "IMMEDIATE"
     with connection:
+        connection.transaction_mode = mode
         for _ in connection.execute(_SCHEMA):
             pass
         connection.execute(

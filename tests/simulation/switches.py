@@ -394,9 +394,8 @@ def found_unsynced() -> list[Patch]:
 
 def foreign_writes_unnoticed() -> list[Patch]:
     return [
-        (Watch, "check_data_version", lambda _self, **_options: None),
-        (Watch, "check_files", lambda _self: None),
-        (Watch, "may_have_changed", lambda _self: False),
+        (Watch, "check_commits", lambda _self: None),
+        (Watch, "check_files", lambda _self, **_options: None),
     ]
 
 

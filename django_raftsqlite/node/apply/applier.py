@@ -643,6 +643,9 @@ class Applier:
             self._maintain(self._checkpoints.on_idle)
             if self.stuck is None:
                 self._reserve.make()
+        while self.guard.await_file():
+            with suppress(queue.Empty):
+                return self._wait(CHECK_INTERVAL_SECONDS)
         return self._wait(None)
 
     def _wait(self, timeout: float | None) -> Task:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
+from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.machine import StateMachine
 from ..messages import Host
 from ..threads import Latch, Stopped
@@ -42,12 +43,14 @@ class FileGuard:
         self._applier = applier
         self.halted = halted
         self.resyncs = 0
+        self._awaits_file = False
 
     def check(self) -> None:
         """Check now whether another program has changed the database file, and raise ForeignWrite if so."""
-        if self._file.watch.may_have_changed():
-            with self._lane.apply():
-                self._file.watch.check()
+        self._file.watch.check()
+        if self._file.watch.unsure:
+            self._file.watch.unsure = False
+            self._host.on_touched(f"another program may have written to {self._file.path.name}")
 
     def confirm(self, go_on: Callable[[], object], *, resyncs: int) -> None:
         """Wait until the apply thread confirms that no other program has changed the data that the caller read.
@@ -98,18 +101,50 @@ class FileGuard:
     def distrust(self, error: Distrust) -> None:
         """Stop applying entries to a file that can no longer be trusted, and notify the host.
 
-        There is one exception. If another program edited the file and this node is the only member, the node accepts
-        the edited content and continues.
+        There are two exceptions. If another program edited the file and this node is the only member, the node
+        accepts the edited content. And if files were removed or replaced, but the content is the same, it goes on.
         """
         if isinstance(error, ForeignWrite):
-            if error.replaced and self._host.alone() and self._file.watch.await_checkpoint():
-                error = ForeignWrite(str(error), edited=True)
-            if error.edited and self._host.alone() and self._adopt(str(error)):
-                return
-            if error.replaced:
+            if not error.edited:
                 self._file.leave_wal()
+                if self._renew():
+                    logger.warning("%s. The content is unchanged, so the node continues", error)
+                    return
+            elif self._host.alone() and self._adopt(str(error)):
+                return
         self.halted = True
         self._host.on_wrong_file(error)
+
+    def is_overwritten(self) -> bool:
+        """Return whether the main file has other content than it should, or cannot be read."""
+        try:
+            return self._file.watch.find_mismatch() is not None
+        except (AttributeError, OSError):  # the former after the file could not be opened again
+            return True
+
+    def await_file(self) -> bool:
+        """Have a single node that has stopped reopened if its file is back. Return whether to call this again."""
+        if self._awaits_file and self._renew():
+            self._host.reopen()
+        return self._awaits_file
+
+    def _renew(self) -> bool:
+        """Open the files anew if the main file has the right content, and return whether that was done."""
+        self._awaits_file = False
+        try:
+            expected = self._file.watch.find_mismatch()
+            if not self._host.expect_file(expected) or expected is not None or self._applier.closing:
+                self._awaits_file = self._host.alone()
+                return False
+            with self._lane.apply(), self._lane.without_scratch():
+                self._machine.replacer.renew()
+        except (apsw.Error, OSError, NodeFault, NoSpace) as error:
+            logger.warning("the files of %s cannot be written anew: %s", self._file.path, error)
+            self._awaits_file = isinstance(error, NoSpace) and self._host.alone()
+            return False
+        self.resyncs += 1
+        self._host.on_renewed()
+        return True
 
     def _adopt(self, reason: str) -> bool:
         machine = self._machine
@@ -118,6 +153,8 @@ class FileGuard:
                 self._file.wal.repair()
                 machine.replacer.adopt(machine.applied_index, machine.applied_term)
                 self._lane.replaced()
+        except apsw.BusyError:  # the program still has the write lock, and the next check finds its commit again
+            return not self._applier.closing
         except (apsw.Error, OSError, NodeFault):
             logger.exception("what another program wrote to %s cannot be adopted", machine.path)
             return False

@@ -150,8 +150,9 @@ def _checked(message: Message) -> MemberReport:
         value = message.get(name)
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
             raise ValueError(f"{name} has the wrong type")
-    if (state := message.get("state")) is not None and [type(each) for each in state] != [int, bytes]:
-        raise ValueError("a state must be an index and a digest")
+    for state in (message.get("state"), message.get("compared")):
+        if state is not None and [type(each) for each in state] != [int, bytes]:
+            raise ValueError("a state must be an index and a digest")
     if not all(isinstance(size, int) for size in (message.get("space") or {}).values()):
         raise ValueError("disk space must be a number of bytes")
     if (turns := message.get("turns")) is not None and [*map(type, turns)] != [float, int, str, str]:

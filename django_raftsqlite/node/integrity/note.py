@@ -14,14 +14,12 @@ import apsw
 from ...common import files
 from ...common.disks import NO_SPACE_ERRNOS
 from ...sqlite.file import wal
+from ...sqlite.file.checksums import Expected
 from ...sqlite.file.clean_stop import FileIdentity, identify, identify_without_wal, is_intact_without_wal
 from ..api import NodeConfig
 
 REPLACED = FileIdentity(b"", -1, b"")
-"""A file identity that matches no real file.
-
-Storing this value in ``file.json`` makes the next start conclude that the database file was replaced.
-"""
+"""A file identity that matches no real file. As ``left``, it says that another file was put in place."""
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -42,13 +40,14 @@ class FileNote:
     - ``changed`` describes how the file was changed, replaced or removed while no process hosted the node.
     - ``touched`` is set, to a description, if another program opened the file after the hosting process was killed.
       There is no way to tell whether that program wrote to the file.
+    - ``digest`` is that of the newest state that the main file was known to have, or empty.
     - ``new`` means that the node began with an empty file, and has not caught up with the cluster since.
 
     A killed process leaves a -wal file, which SQLite applies to any database file of the matching name. So the note
     also records the identity of the main file without the WAL. If the main file is older than that at the next start,
-    it was swapped for another file, such as a backup.
+    it was swapped for another file, such as a backup. The same holds if it still lacks the pages that were expected.
 
-    One thread uses the note, except that the apply thread calls :meth:`written_back`.
+    One thread uses the note, except that the apply thread calls :meth:`written_back` and :meth:`expect`.
     """
 
     def __init__(self, config: NodeConfig) -> None:
@@ -57,17 +56,21 @@ class FileNote:
         stored = self._read()
         self.complete = bool(stored and stored["complete"] and (stored["synced"] or stored["boot"] == boot() != ""))
         self.new = bool(stored and stored.get("new"))
-        self._begun = self._replaced = False
+        self._begun = False
+        self._expected: Expected | None = None
+        self._lock_inode = self._read_lock_inode()
         self._mutex = threading.Lock()
         self._written: FileIdentity | None = None
         self.left: FileIdentity | None = None
         self.changed: str | None = None
         self.touched: str | None = None
+        known = stored and (stored["whole"] or stored["written"])
+        self.digest: bytes = known.digest if known else b""
         if stored is not None:
             self.touched, self.left = stored["touched"], stored["whole"]
             if config.durable or stored["boot"] == boot() != "":
                 self._written = stored["written"]
-            self.changed = self._find_change(stored["whole"])
+            self.changed = self._find_change(stored["whole"], stored.get("expected"))
             if self.changed is not None:
                 self._written = None
 
@@ -80,21 +83,27 @@ class FileNote:
         with suppress(OSError, ValueError, KeyError, TypeError):
             stored = json.loads(self._path.read_text())
             whole = _loaded(stored["whole"])
-            kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched")} | {
-                "new": stored.get("new")
-            }
+            whole = None if whole == REPLACED else whole  # earlier releases stored that guess, even for a hard link
+            kept = {key: stored[key] for key in ("boot", "complete", "synced", "touched")}
+            kept |= {"new": stored.get("new"), "expected": stored.get("expected") and Expected(*stored["expected"])}
             return {**kept, "whole": whole, "written": _loaded(stored.get("written")) or whole}
         return None
 
-    def _find_change(self, left: FileIdentity | None) -> str | None:
+    def _find_change(self, left: FileIdentity | None, expected: Expected | None) -> str | None:
         database = self._config.name
         try:
             wal_bytes = database.with_name(f"{database.name}-wal").stat().st_size
         except FileNotFoundError:
             wal_bytes = None
-        if not database.exists():
+        if not database.exists() or not database.stat().st_size:  # SQLite would delete the -wal of an empty file
             self.complete = False
             return f"{database.name} is gone"
+        if expected is not None:
+            with database.open("rb") as file:
+                is_back = expected.matches(file.fileno())
+            if not is_back and not self._is_damaged():
+                self.left = REPLACED
+                return f"{database.name} was replaced while this node ran"
         if left is None:
             if wal_bytes is None:
                 self.touched = f"another program had {database.name} open while no process hosted this node"
@@ -104,6 +113,12 @@ class FileNote:
         elif wal_bytes or self._identify() not in (None, left):
             return f"{database.name} changed since this node was stopped"
         return None
+
+    def _is_damaged(self) -> bool:
+        """Return whether the main file is still this node's, but is not intact without the WAL."""
+        main_file = identify_without_wal(self._config.name)
+        is_own = main_file is not None and self._written is not None and main_file.may_succeed(self._written)
+        return is_own and not is_intact_without_wal(self._config.name, self._config.registrars)
 
     def _is_another(self) -> bool:
         """Return whether the main database file was swapped, so that the -wal file belongs to the former file."""
@@ -120,7 +135,7 @@ class FileNote:
         else:  # a copy from a stopped node, or a backup; or a deleted -wal file reappeared after a power failure
             another = not same
         # A main file that is not intact without the WAL means that the process was killed while writing to the file.
-        return another and is_intact_without_wal(database)
+        return another and is_intact_without_wal(database, self._config.registrars)
 
     def _identify(self) -> FileIdentity | None:
         try:
@@ -164,13 +179,20 @@ class FileNote:
         self.touched = None
         self._put(durable=False)
 
-    def replaced(self) -> None:
-        """Record that the database file was swapped for another while the node was running. Raises OSError.
+    def expect(self, expected: Expected | None) -> None:
+        """Record the pages that the main file should have but lacks, or None once it has them. Raises OSError."""
+        if expected != self._expected:
+            self._expected = expected
+            self._put(durable=self._config.durable)
 
-        The next start then treats the file like one that was replaced while the node was stopped.
-        """
-        self._replaced = True
-        self._put(durable=self._config.durable)
+    def is_in_place(self) -> bool:
+        """Return whether the node's folder is still the one that this process has locked."""
+        return self._read_lock_inode() == self._lock_inode
+
+    def _read_lock_inode(self) -> int | None:
+        with suppress(FileNotFoundError):
+            return self._path.with_name("lock").stat().st_ino
+        return None
 
     def keep(self, whole: FileIdentity | None) -> None:
         """Record that this process has closed the database file, so that the next start can detect changes to it.
@@ -196,12 +218,13 @@ class FileNote:
                 self._path.unlink(missing_ok=True)
 
     def _put(self, *, durable: bool, synced: bool = False, whole: FileIdentity | None = None) -> None:
-        if self._replaced:
-            synced, whole = True, REPLACED
+        if self._read_lock_inode() not in (None, self._lock_inode):  # the folder belongs to a new database
+            return
         with self._mutex, suppress(FileNotFoundError):  # a missing folder means that the node has never run
             content = {
                 "boot": boot(),
                 "complete": self.complete,
+                "expected": self._expected,
                 "new": self.new,
                 "synced": synced,
                 "touched": self.touched,

@@ -44,6 +44,11 @@ class StartupComparison:
         self._next = 0.0
         self._differs: tuple[bytes, float] | None = None
 
+    def begin(self, reason: str) -> None:
+        """Run the same check while the node runs, for a file that is too large to be checked by its pages alone."""
+        self._verification.forget()
+        self._note.touched, self._warned = reason, False
+
     def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         """If another program opened the database file, have the members compare their content.
 

@@ -24,6 +24,7 @@ from ..messages import Host
 logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "suspect.json"
+CHECK_SECONDS = 0.005
 
 RESYNCS = 3
 """The most times within RESYNCS_WITHIN_SECONDS that a suspect node replaces its database with a healthy copy.
@@ -60,7 +61,7 @@ class SuspectMarker:
     ``check_interval`` seconds, and after :meth:`recheck`. Thread-safe.
     """
 
-    def __init__(self, folder: Path, *, check_interval: float = 0.005) -> None:
+    def __init__(self, folder: Path, *, check_interval: float = CHECK_SECONDS) -> None:
         self._check_interval = check_interval
         self._next = 0.0
         self._path = folder / NAME
@@ -70,6 +71,7 @@ class SuspectMarker:
         self.removed = False
         self.generation = 0
         self.applied = 0
+        self.digest: str | None = None
         self._reload()
 
     def permit(self) -> int:
@@ -95,15 +97,16 @@ class SuspectMarker:
         """Make the next :meth:`permit` look at the marker file on disk, instead of using the cached result."""
         self._next = 0.0
 
-    def set(self, reason: str | None, applied: int = 0, *, removed: bool = False) -> None:
+    def set(self, reason: str | None, applied: int = 0, *, removed: bool = False, digest: str | None = None) -> None:
         """Durably record ``reason`` as the reason why the database must not be read. Raises OSError.
 
         Pass None to allow reads again, once a healthy file has replaced the suspect one. ``applied`` is the log index
-        up to which readers may have seen the suspect file.
+        up to which readers may have seen the suspect file, and ``digest`` is that of its last trusted state.
         """
         self._reload_if_changed()
         generation = self.generation + (reason is None)
         content = {"reason": reason, "generation": generation, "applied": applied, "time": time.time()}
+        content["digest"] = digest
         if removed:
             content["removed"] = True
         files.put(self._path, json.dumps(content), durable=True)
@@ -130,7 +133,7 @@ class SuspectMarker:
             return
         self.generation, self.reason = int(content["generation"]), content["reason"]
         self.removed = bool(content.get("removed"))
-        self.applied = int(content.get("applied", 0))
+        self.applied, self.digest = int(content.get("applied", 0)), content.get("digest")
         self._seen = status.st_ino, status.st_mtime_ns, status.st_size
 
 
@@ -176,6 +179,11 @@ class FileHealth:
         """The reason for suspicion that is stored in ``suspect.json``, possibly by an earlier run, or None."""
         return self._mark.suspect
 
+    @property
+    def trusted(self) -> str | None:
+        """The digest of the last state before the suspicion, or None if an earlier release did not record it."""
+        return self._mark.digest
+
     def belongs(self, removed: str | None) -> None:
         """Forbid reads if this node was removed from the cluster, or allow reads again once it is a member again.
 
@@ -186,11 +194,11 @@ class FileHealth:
         elif self._mark.removed:
             self._mark.set(None)
 
-    def distrust(self, reason: str, index: int | None = None, *, applied: int = 0) -> None:
+    def distrust(self, reason: str, index: int | None = None, *, applied: int = 0, digest: bytes = b"") -> None:
         """Mark the database file as suspect, because it may not contain what the log's entries produced. Any thread.
 
         ``index`` is the log entry at which the difference was found. ``applied`` is the last index that this process
-        has applied, or 0 if unknown. A replacement copy must be at least that new.
+        has applied, or 0 if unknown. A replacement copy must be at least that new. ``digest`` is that state's.
         """
         config = self._config
         if self._host.alone():
@@ -203,7 +211,7 @@ class FileHealth:
             self.min_index = max(self.min_index, applied)
         self._host.stop_applying()
         try:
-            self._mark.set(reason, self.min_index)
+            self._mark.set(reason, self.min_index, digest=self.trusted if self.noted else digest.hex())
         except OSError as error:
             self._host.fail(f"this node is suspect ({reason}), and could not record that on disk: {error}")
             return
@@ -215,6 +223,13 @@ class FileHealth:
         )
         self._host.on_suspect(reason)
         self._events.emit(Difference(config.address, config.address, reason, suspect=True, index=index))
+
+    def reopen_readers(self) -> None:
+        """Make each later read of any process open the database file anew. Raises OSError."""
+        with self._mutex:
+            if self.suspect is None and not self._mark.removed:
+                self._mark.set(None)
+        time.sleep(CHECK_SECONDS)
 
     def undecided(self, member: str, reason: str, index: int) -> None:
         """Report that this node and ``member`` differ, with no majority to decide which is wrong."""

@@ -24,6 +24,7 @@ from .archive import Archiver
 from .compaction import Compaction, Hold, TruncateRequest
 from .snapshot_source import SnapshotSource
 from .snapshot_target import SnapshotTarget
+from .suspect_comparison import SuspectComparison
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -60,7 +61,7 @@ class Upkeep:
         self._applier = applier
         self._archiver = archiver
         self._broken = False
-        self._worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver)
+        self.worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver)
         self._compaction = Compaction(
             driver, entries=config.log_entries, size=config.log_bytes, worker=worker, applier=applier, upkeep=self
         )
@@ -82,17 +83,18 @@ class Upkeep:
             driver=driver,
             upkeep=self,
         )
+        self.comparison = SuspectComparison(config, driver, applier, file_health, self)
 
     def start(self) -> None:
         """Start the worker thread."""
-        self._worker.start()
+        self.worker.start()
 
     def stop(self) -> None:
         """End the worker thread. Call from a thread other than the loop thread.
 
         The loop must still be running, because the loop closes the files that the worker has opened.
         """
-        self._worker.close()
+        self.worker.close()
 
     def close(self) -> None:
         """Close all files, after the loop has ended."""
@@ -118,6 +120,7 @@ class Upkeep:
         else:
             self._source.drop()
         self._target.tick(view)
+        self.comparison.tick(view, self._member_reports.recent())
 
     def on_message(self, peer: str, message: Message) -> None:
         """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""

@@ -9,17 +9,22 @@ from __future__ import annotations
 
 import logging
 import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from ...common import files
+from ...common.disks import free_bytes
 from ...exceptions import OperationalError
+from ...raft.engine.consensus import payload_of
 from ...raft.member.admission import is_joining
 from ...raft.member.bootstrap import leads_to_all, note_unlogged
 from ...raft.storage.log import LogFault, RaftLog
+from ...sqlite.entry import ItemKind, decode_entry, without_seen
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
-from ..integrity.note import REPLACED, FileNote
+from ..integrity.note import FileNote
 from ..integrity.suspect import SuspectMarker
 from ..telemetry.measures import last_backed_up
 from . import members_file
@@ -66,36 +71,62 @@ def begins_from_log(config: NodeConfig) -> bool:
     return False
 
 
-def prepare(config: NodeConfig, note: FileNote) -> None:
-    """Remove the -wal and -shm files of a replaced database file, before the new file is opened."""
-    if note.left == REPLACED:
-        for suffix in ("-wal", "-shm"):
-            config.name.with_name(config.name.name + suffix).unlink(missing_ok=True)
-        # Readers of the former file now open the new file, which must not be paired with the former -wal.
-        SuspectMarker(config.folder).set(None)
+def set_wal_aside(config: NodeConfig, aside: Path) -> None:
+    """Move the -wal file of a former database file into the folder ``aside``, before the new file is opened."""
+    wal = Path(f"{config.name}-wal")
+    if wal.exists():
+        files.make_folder(aside, config.mode)
+        shutil.move(wal, aside)
+    Path(f"{config.name}-shm").unlink(missing_ok=True)
+    # Readers of the former file now open the new file, which must not be paired with the former -wal.
+    if (marker := SuspectMarker(config.folder)).reason is None:
+        marker.set(None)
 
 
-def adopt(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
+def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path) -> None:
     """Accept a database file that was changed while the node was stopped as the node's new state.
 
     If the file was only edited, the log entries that were not applied yet are still applied. If the file was
-    replaced, the new file counts as the state after the whole log. An empty file is rebuilt from the log, provided
-    that the log is complete.
+    replaced, the new file counts as the state after the whole log, and the log is copied into the folder ``aside``.
+    An empty file is rebuilt from the log, provided that the log is complete.
 
     The call can safely be repeated until ``note`` records that the node is running. Raises OperationalError.
     """
     if not machine.holds_tables() or not _path(config).exists():
         logger.warning("node %s: %s", config.address, note.changed)
         return
+    replaced = note.left is None or (machine.applied_index, machine.digest) != note.left[1:]
+    if replaced:
+        paths = [*config.folder.glob(f"{_path(config).name}*")]
+        if (size := sum(path.stat().st_size for path in paths)) > free_bytes(config.folder):
+            machine.close()
+            raise OperationalError(f"{note.changed}: free {size:,} bytes on its disk, to keep the former log")
+        files.make_folder(aside, config.mode)
+        for path in paths:
+            files.sync(Path(shutil.copy(path, aside)))
     with _log(config) as log:
         index, term = machine.applied_index, machine.applied_term
-        foreign = False
-        if note.left is None or (index, machine.digest) != note.left[1:]:
+        foreign, kept = False, ""
+        if replaced:
+            kept = (
+                f". It lacks {_count_writes(log, index, term)} of this node's writes. The former log and any -wal "
+                f"file are kept in {aside}: delete that directory once you are sure"
+            )
             index, term = log.last_index, log.term_at(log.last_index) or 0
             foreign = machine.database is not None and machine.database.hex() != last_backed_up(config.folder)
         machine.replacer.adopt(index, term, foreign=foreign)
         note_unlogged(log, index)
-    logger.warning("node %s: %s. %s", config.address, note.changed, ADOPTED)
+    logger.warning("node %s: %s. %s%s", config.address, note.changed, ADOPTED, kept)
+
+
+def _count_writes(log: RaftLog, index: int, term: int) -> str:
+    """Return the number of writes in the log after an entry, or a lower bound if the log does not have that entry."""
+    known = log.term_at(index) == term
+    later = (log.entry(at) for at in range(index + 1 if known else log.first_index, log.last_index + 1))
+    entries = map(decode_entry, filter(None, (payload_of(entry[0]) for entry in later)))
+    kinds = ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind.RESTORE
+    count = sum(without_seen(item)[0].kind in kinds for entry in entries for item in entry.items)
+    return str(count) if known else f"at least {count}"
 
 
 def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:

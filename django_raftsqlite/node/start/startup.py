@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import apsw
@@ -14,7 +15,7 @@ from ...raft.config import LINGER_SECONDS, RaftConfig
 from ...sqlite import forking, free_space
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
-from ..integrity.note import FileNote
+from ..integrity.note import REPLACED, FileNote
 from . import adoption
 from .members_file import is_alone
 
@@ -39,13 +40,15 @@ def open_machine(
     a newer protocol than this version supports.
     """
     remove_abandoned(config.folder, SCRATCH)
-    changed = suspect is None and not adoption.begins_from_log(config) and note.changed is not None
+    rebuilds = suspect is None and adoption.begins_from_log(config)
+    changed = suspect is None and not rebuilds and note.changed is not None
     adopts = changed and adoption.is_alone(config)
     if changed and not adopts:
         suspect = f"{note.changed}. {NOT_BY_COPY}"
-    if changed:
-        adoption.prepare(config, note)
-    elif suspect is None and config.name.exists():
+    aside = config.folder / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
+    if rebuilds or note.left == REPLACED:
+        adoption.set_wal_aside(config, aside)
+    if not changed and suspect is None and config.name.exists():
         note.begin()
     machine, suspect = _open(config, suspect)
     if machine.protocol > config.protocols[1]:
@@ -64,7 +67,7 @@ def open_machine(
     if suspect is None and not has_log and adoption.adopt_copy(config, machine):
         note.compared()
     elif adopts:
-        adoption.adopt(config, note, machine)
+        adoption.adopt(config, note, machine, aside)
     elif note.touched is not None and adoption.is_alone(config):
         adoption.accept(config, note, machine)
     if machine.applied_index == 0 and not config.closed and not machine.holds_tables():

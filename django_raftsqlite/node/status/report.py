@@ -256,6 +256,7 @@ class Report:
             "state": [state.at, state.digest],
             "wants": self._wanted_copy(),
             "verified": self._verification.latest,
+            "compared": self._upkeep.comparison.result,
             "touched": self._note.touched,
             **self._preference.progress(),
             "speaks": self._config.protocols[1],

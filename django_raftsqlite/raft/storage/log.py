@@ -18,6 +18,7 @@ from pysyncobj.journal import Journal
 from ...common import files
 from ...common.clock import monotonic
 from ...common.disks import NO_SPACE_ERRNOS, free_bytes
+from ...common.file_locks import LockableFile, keep_exclusive_lock
 from ...common.priority import PRIORITY
 from ...common.unhooked import UnhookedConnection
 from ..members import Members
@@ -194,10 +195,12 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._must_commit = False
         self._unstored: list[_Row] = []  # Appended rows not yet passed to SQLite.
         self._unsynced: list[_Row] = []  # The rows of the next flat file record.
+        self._lock: LockableFile | None = None
         _create(path, mode)
         try:
             self._connection: apsw.Connection | None = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
             self._open(durable)
+            self._lock = keep_exclusive_lock(path)
         except apsw.BusyError as error:
             self.close()
             raise self._fail(f"another process has the Raft log {path} open") from error
@@ -717,6 +720,7 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.close()
         except apsw.Error:
             connection.close(True)
+        self._lock = None
 
     def _leave_disk_space(self, connection: apsw.Connection) -> None:
         """Leave enough free disk space for the next start, just before the log is closed.

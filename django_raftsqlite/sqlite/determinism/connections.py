@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import logging
 import os
 import stat
+import weakref
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +17,7 @@ import apsw
 
 from ...common import files
 from ...common.clock import monotonic
+from ...common.file_locks import SQLITE_SHARED_BYTES, LockableFile
 from ...common.unhooked import UnhookedConnection
 from .. import forking
 from . import vfs
@@ -38,6 +41,24 @@ class Snapshot(NamedTuple):
     reader: str
 
 
+class OpenFiles:
+    """A database's main and -shm files, with lasting copies of the locks by which SQLite marks them as in use.
+
+    Without those locks, another program would delete the WAL. Closing the files drops SQLite's own locks, so all
+    connections of the process share one object.
+    """
+
+    def __init__(self, path: str) -> None:
+        self.shm, self.main = LockableFile(f"{path}-shm"), LockableFile(path)
+        with suppress(OSError):  # a file system may lack such locks
+            self.main.lock(fcntl.F_RDLCK, *SQLITE_SHARED_BYTES)
+            self.shm.lock(fcntl.F_RDLCK, 128, 1)  # https://sqlite.org/walformat.html
+
+
+_open_files: weakref.WeakValueDictionary[tuple[int, int], OpenFiles] = weakref.WeakValueDictionary()
+os.register_at_fork(after_in_child=_open_files.clear)
+
+
 class Connection(UnhookedConnection):
     """An APSW connection with this package's per-connection state.
 
@@ -55,10 +76,24 @@ class Connection(UnhookedConnection):
     generation: int = 0
     log_time: int | None = None
     classified: dict[str, Any]
+    files: OpenFiles
+
+    def hold_files(self) -> None:
+        """Set ``files`` if the database is in WAL mode. Raises apsw.Error."""
+        with forking.opening:
+            self.pragma("schema_version")  # creates the -shm after a change of the journal mode
+            if self.read("main", 0, 18, 2)[1] == IN_WAL_MODE or self.pragma("journal_mode") == "wal":
+                try:
+                    status = Path(self.filename).stat()
+                    key = status.st_dev, status.st_ino
+                    self.files = _open_files[key] = _open_files.get(key) or OpenFiles(self.filename)
+                except OSError as error:
+                    raise apsw.CantOpenError(f"unable to open database file: {error}") from error
 
     def close(self, force: bool = False) -> None:
         """Close the connection. Raises apsw.Error only if the connection remains open."""
         with forking.opening:
+            vars(self).pop("files", None)
             try:
                 super().close(force)
             except apsw.Error as error:
@@ -119,8 +154,7 @@ def open_writer(
     Without ``durable``, nothing is fsynced. Pass ``applies`` only for the apply connection.
 
     Automatic checkpoints are off. Only the apply connection runs checkpoints, through
-    :class:`~..file.wal.WriteAheadLog`. A checkpoint by another connection would change `data_version` and be mistaken
-    for a foreign write.
+    :class:`~..file.wal.WriteAheadLog`.
     """
     _create_file(path, mode)
     connection = _open(path, apsw.SQLITE_OPEN_READWRITE)
@@ -177,6 +211,7 @@ def _set_up(connection: Connection, registrars: Iterable[Registrar], *, applies:
         registrars = tuple(registrars)
         # Defensive mode refuses SQL that can damage the file: writable_schema, shadow tables, sqlite_dbpage.
         connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
+        connection.hold_files()
         connection.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
         connection.registry, connection.counters = register(connection, registrars, applies=applies)
         connection.classified = _shared_classifications.setdefault(registrars, {})

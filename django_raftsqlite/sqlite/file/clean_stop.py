@@ -11,6 +11,7 @@ import apsw
 
 from .. import forking
 from ..determinism.connections import IN_WAL_MODE, Connection, keep_wal, open_for_inspection, open_without_wal
+from ..determinism.functions import Registrar, register
 from ..tables import load_state
 
 HEADER_BYTES = 100
@@ -57,11 +58,14 @@ def merge_wal(connection: Connection) -> FileIdentity | None:
     keep_wal(connection, keep=False)
     try:
         with forking.opening:
+            del connection.files  # their locks would count as another connection's
             # Run the statement to completion: SQLite writes the file only after the row has been read.
             modes = connection.execute("PRAGMA journal_mode = DELETE").fetchall()
     except apsw.BusyError:
         keep_wal(connection, keep=True)
         return None
+    finally:
+        connection.hold_files()
     return known_by(connection) if modes == [("delete",)] else None
 
 
@@ -81,9 +85,10 @@ def identify_without_wal(path: Path) -> FileIdentity | None:
     return None
 
 
-def is_intact_without_wal(path: Path) -> bool:
+def is_intact_without_wal(path: Path, registrars: tuple[Registrar, ...]) -> bool:
     """Return whether a database file passes SQLite's quick check without the -wal file. This reads the whole file."""
     with suppress(apsw.Error), closing(open_without_wal(path)) as connection:
+        register(connection, registrars)  # the check needs the collations and functions of the schema
         return bool(connection.execute("PRAGMA quick_check(1)").fetchall() == [("ok",)])
     return False
 

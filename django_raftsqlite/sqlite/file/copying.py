@@ -125,6 +125,31 @@ def pace(sync: Callable[[], object]) -> None:
     time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
 
 
+def duplicate(source: int, path: Path, mode: int, check_cancelled: Callable[[], object]) -> Path:
+    """Copy an open file durably to a new file beside ``path``, and return that. Raises NoSpace and OSError."""
+    size = os.fstat(source).st_size
+    need_space(path.parent, size)
+    sound = path.with_name(f"{path.name}-sound")
+    sound.unlink(missing_ok=True)
+    target = files.create(sound, mode)
+    try:
+        done = 0
+        while done < size:
+            check_cancelled()
+            written = os.pwrite(target, os.pread(source, min(SYNC_BYTES, size - done), done), done)
+            if not written:
+                raise OSError(f"the source of {sound} became shorter")
+            done += written
+            pace(lambda: files.sync_descriptor(target, data_only=True))
+        files.sync_descriptor(target)
+    except BaseException:
+        sound.unlink(missing_ok=True)
+        raise
+    finally:
+        os.close(target)
+    return sound
+
+
 def put_in_place(copy: Path, path: Path, mode: int, check_cancelled: Callable[[], object]) -> Callable[[], None]:
     """Duplicate ``copy`` durably beside ``path``, and return a function that moves the duplicate to ``path``.
 
@@ -132,36 +157,14 @@ def put_in_place(copy: Path, path: Path, mode: int, check_cancelled: Callable[[]
     ``copy`` itself is not moved, because closing a descriptor that is still open on it would then drop SQLite's POSIX
     locks on the new database. Raises NoSpace and OSError.
     """
-    size = copy.stat().st_size
-    need_space(path.parent, size)
-    duplicate = path.with_name(f"{path.name}-sound")
-    duplicate.unlink(missing_ok=True)
-    source = os.open(copy, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        target = files.create(duplicate, mode)
-        try:
-            done = 0
-            while done < size:
-                check_cancelled()
-                written = os.pwrite(target, os.pread(source, min(SYNC_BYTES, size - done), done), done)
-                if not written:
-                    raise OSError(f"{copy} became shorter")
-                done += written
-                pace(lambda: files.sync_descriptor(target, data_only=True))
-            files.sync_descriptor(target)
-        finally:
-            os.close(target)
-    except BaseException:
-        duplicate.unlink(missing_ok=True)
-        raise
-    finally:
-        os.close(source)
+    with copy.open("rb") as source:
+        sound = duplicate(source.fileno(), path, mode, check_cancelled)
 
     def put() -> None:
         # Remove the WAL first, or SQLite would replay the old WAL into the new file.
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
-        duplicate.replace(path)
+        sound.replace(path)
         files.sync(path.parent)
 
     return put

@@ -50,8 +50,10 @@ class DatabaseFile:
         try:
             free_space.use_best_temporary_folder(self.path)
             create(self.connection)
-            self.wal = WriteAheadLog(self.connection, durable=self._durable, written=self.note_written_back)
-            self.watch = Watch(self.path, self.connection)
+            self.watch = Watch(self.connection, self._report_identity)
+            self.wal = WriteAheadLog(
+                self.connection, durable=self._durable, written=self.note_written_back, on_commit=self.watch.committed
+            )
             self.layout = layout_of(self.connection)
         except BaseException:
             self.connection.close(True)
@@ -67,25 +69,15 @@ class DatabaseFile:
 
         If the WAL is now fully checkpointed, also call the observer from :meth:`observe_checkpoints`.
         """
-        self.watch.note()
+        with suppress(AttributeError, OSError):  # the files are closed once the WAL is merged
+            self.watch.note()
+        self._report_identity()
+
+    def _report_identity(self) -> None:
         with suppress(apsw.Error):
             frames, written = self.wal.frames()
             if frames == written >= 0:
                 self._written_back(known_by(self.connection))
-
-    def accept(self) -> None:
-        """Reset the detection of writes by other programs, after this connection has replaced the whole content.
-
-        Otherwise the replacement would be mistaken for such a write.
-        """
-        self.watch.reset()
-        self.wal.own_frames = self.wal.frames()[0]
-
-    def after_failed_write(self) -> None:
-        """Prevent a write that failed and was rolled back from being mistaken for another program's write."""
-        with suppress(apsw.Error):
-            # The failed write may have restarted the WAL. Another program's checkpoint would show in the main file.
-            self.watch.excuse(lambda: self.wal.frames()[0] in {0, self.wal.own_frames})
 
     @property
     def wal_seen(self) -> int:
@@ -115,7 +107,7 @@ class DatabaseFile:
         called repeatedly while a reader blocks the checkpoint, and may sleep. Raises LostWrite, ForeignWrite and
         apsw.Error. Frames that were not checkpointed then stay in the WAL.
         """
-        self.watch.check_before()
+        self.watch.check_commits()
         return self.wal.empty(keep_waiting)
 
     def trim_wal(self) -> None:
@@ -126,7 +118,7 @@ class DatabaseFile:
         frames, _ = self.wal.frames()
         self.connection.execute("BEGIN IMMEDIATE")
         try:
-            self.watch.check_data_version()  # ensures that no commit has followed these frames
+            self.watch.check_commits()  # ensures that no commit has followed these frames
             if frames >= 0:
                 self.wal.truncate(frames)
         finally:
@@ -155,4 +147,5 @@ class DatabaseFile:
         if self.wal.lost is not None:
             with suppress(apsw.ConnectionClosedError):
                 self.leave_wal()
+        self.watch.checksums.wal.close()
         self.connection.close(True)

@@ -26,41 +26,26 @@ Checkpoints are rare because each needs two fsyncs, and every entry writes the s
 
 _PIECE = 1024 * 1024
 
-_HEADER = Struct(">8x I 4x 8s")  # page size, salts
 _HEADER_BYTES = 32
-_FRAME = Struct(">4x I 8s")  # size of the database after a commit, otherwise 0; salts
+_FRAME = Struct(">2I 8s")  # page number; size of the database after a commit, otherwise 0; salts
 _FRAME_BYTES = 24
 _CHECKED_HEADER = Struct(">I 4x I 4x 8s")  # magic, page size, salts
 _SUMS = Struct(">2I")
 
 
-def was_restarted(path: Path) -> bool:
-    """Return whether SQLite has started to overwrite the WAL from the beginning, and nothing was committed since.
+def read_frames(file: int, start: int, stop: int, salts: bytes, page_size: int) -> Iterator[tuple[int, int, bytes]]:
+    """Yield each frame's page number, the database's size in pages if the frame commits or else 0, and the page.
 
-    This happens when the first transaction after a complete checkpoint outgrows the page cache and is rolled back.
-    The caller must hold SQLite's write lock.
+    The frames end early if the WAL was truncated, or has begun again with other ``salts``. Raises OSError.
     """
-    # SQLite's POSIX locks are on the database and the -shm file, so closing a descriptor of the WAL drops no lock.
-    with path.open("rb") as file:
-        header = file.read(_HEADER_BYTES)
-        if len(header) < _HEADER_BYTES:
-            return False
-        page_size, salts = _HEADER.unpack_from(header)
-        while len(frame := file.read(_FRAME_BYTES)) == _FRAME_BYTES:
-            committed, frame_salts = _FRAME.unpack_from(frame)
-            if frame_salts != salts:  # the frame is left over from before the restart
-                break
-            if committed:
-                return False
-            file.seek(page_size, 1)
-    return True
-
-
-def read_salt(path: Path) -> int | None:
-    """Return the WAL's first salt, which each restart raises by one, or None if the file is empty. Raises OSError."""
-    with path.open("rb", buffering=0) as file:
-        header = file.read(_HEADER_BYTES)
-    return int.from_bytes(_HEADER.unpack_from(header)[1][:4], "big") if len(header) == _HEADER_BYTES else None
+    size = _FRAME_BYTES + page_size
+    for first in range(start, stop, _PIECE // size):
+        data = os.pread(file, min(stop - first, _PIECE // size) * size, _HEADER_BYTES + first * size)
+        for at in range(0, len(data) - size + 1, size):
+            page, pages, found = _FRAME.unpack_from(data, at)
+            if found != salts:
+                return
+            yield page, pages, data[at + _FRAME_BYTES : at + size]
 
 
 def sync(path: Path) -> None:
@@ -125,23 +110,23 @@ class WriteAheadLog:
     error message, and checkpoints and :meth:`sync` fail until :meth:`repair` has rewritten the whole WAL.
 
     SQLite's automatic checkpoints discard errors, so :meth:`committed` runs the checkpoints instead. ``written`` is
-    called whenever the main file may have changed. ``own_frames`` is the number of frames in the WAL after this
-    connection's latest commit.
+    called whenever the main file may have changed, and ``on_commit`` after each commit of this connection.
 
     Any thread may use :meth:`sync` and ``size``. Everything else belongs to the connection's thread.
     """
 
-    def __init__(self, connection: Connection, *, durable: bool, written: Callable[[], object]) -> None:
+    def __init__(
+        self, connection: Connection, *, durable: bool, written: Callable[[], object], on_commit: Callable[[], object]
+    ) -> None:
         self._connection = connection
         self._database = connection.filename
         self._path = Path(connection.filename_wal)
         self._durable = durable
-        self._written = written
+        self._written, self._on_commit = written, on_commit
         self._pages = 0
         self._frame_bytes: int = _FRAME_BYTES + connection.pragma("page_size")
         self._syncing, self._writing_back = threading.Lock(), threading.Lock()
         self.lost: str | None = None
-        self.own_frames = self.frames()[0]
         connection.set_wal_hook(self._count)
         if durable:
             # An fsync may have failed in an earlier process. The system's cache stays correct until the machine
@@ -150,7 +135,8 @@ class WriteAheadLog:
                 self._write_again(self.frames()[0])
 
     def _count(self, _connection: object, _schema: str, pages: int) -> int:
-        self._pages = self.own_frames = pages
+        self._pages = pages
+        self._on_commit()
         return apsw.SQLITE_OK
 
     def frames(self) -> tuple[int, int]:
@@ -202,7 +188,7 @@ class WriteAheadLog:
             return False
         finally:
             self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
-        self._pages = self.own_frames = 0
+        self._pages = 0
         return True
 
     def truncate(self, frames: int) -> None:

@@ -32,7 +32,7 @@ from ..entry import (
     encode_outcome,
     without_seen,
 )
-from ..errors import Distrust, MalformedEntry, NodeFault, NotBatchable
+from ..errors import MalformedEntry, NodeFault, NotBatchable
 from ..file.content import pin
 from ..file.database_file import DatabaseFile
 from ..tables import (
@@ -161,7 +161,7 @@ class StateMachine:
         """Reload the state and clear all caches, after the content of the file was replaced."""
         self.load()
         self._runner.reset_caches()
-        self.file.accept()
+        self.file.watch.reset()
 
     def pin(self) -> Connection:
         """Open a read-only connection that keeps seeing the current content while later entries are applied."""
@@ -347,8 +347,8 @@ class StateMachine:
                 yield
             if self._batch is not None:
                 self._commit(self._batch)
-        except BaseException as error:
-            self._recover(error)
+        except BaseException:
+            self._recover()
             raise
         finally:
             self._batching, self._brief, self._batch, self.work = False, False, None, None
@@ -391,7 +391,7 @@ class StateMachine:
             answers = self._apply(index, term, decode_entry(data), forced)
         except Exception as error:
             work, committing, self.work = self.work, self._committing, None
-            self._recover(error)
+            self._recover()
             node_fault = self._fault(error)
             cause = cause_of(node_fault) if index > self.applied_index else None
             if cause is not None and committing:
@@ -399,8 +399,8 @@ class StateMachine:
             if cause is not None and work is not None:
                 raise RequestFault(str(node_fault), work, cause) from (node_fault.__cause__ or node_fault)
             raise node_fault from node_fault.__cause__
-        except BaseException as error:
-            self._recover(error)
+        except BaseException:
+            self._recover()
             raise
         finally:
             self._failed, self._last_abort, self._committing, self.work = {}, 0, False, None
@@ -455,12 +455,10 @@ class StateMachine:
             return None
         return suspects[first]
 
-    def _recover(self, error: BaseException | None = None) -> None:
+    def _recover(self) -> None:
         """Roll back to the last commit, both in the file and in memory."""
         with suppress(apsw.Error):
             self._runner.abandon()
-        if not isinstance(error, Distrust):
-            self.file.after_failed_write()
         # Reload the state from the file, because a COMMIT that failed may still have been written.
         with suppress(apsw.Error):
             self.load()
@@ -477,7 +475,6 @@ class StateMachine:
                 # causes more than two restarts.
                 forced[lost.position] = lost.decision
                 self._runner.abandon()
-                self.file.after_failed_write()
                 self.work = None
 
     def _attempt(
@@ -495,7 +492,7 @@ class StateMachine:
         self.work = None
         draft = self._draft(index, term, entry)
         self._runner.begin({} if alone is None else alone.pragmas)
-        self.file.watch.check_data_version()
+        self.file.watch.check_commits()
         answers = self._run(draft, items, forced)
         self.before_commit()
         self._committing = True
@@ -515,10 +512,10 @@ class StateMachine:
         if draft is None:
             if not self._brief:
                 self.file.wal.repair()
-            self.file.watch.check_files()
+            self.file.watch.check_files(thorough=not self._brief)
             draft = self._batch = self._draft(index, term, entry)
             self._runner.begin({})
-            self.file.watch.check_data_version(thorough=not self._brief)
+            self.file.watch.check_commits()
         else:
             before, draft.state = draft.state, draft.state.at(index, term, entry.time)
             draft.locks.step(before.time, draft.state.time)
@@ -599,12 +596,9 @@ class StateMachine:
         vacuums = alone is not None and not forced and "VACUUM" in verbs(alone.statements)
         # VACUUM runs a second time if this process dies before the entry is committed, which is harmless.
         if alone is not None and vacuums and self._settled(draft, alone.request) is None:
-            self.file.watch.check_before()
-            try:
-                forced[0] = self._runner.vacuum(alone)
-                self.vacuumed = index
-            finally:
-                self.file.watch.note()
+            self.file.watch.check_commits()
+            forced[0] = self._runner.vacuum(alone)
+            self.vacuumed = index
         return alone
 
     def _save(self, draft: Draft) -> LockState:

@@ -1,4 +1,4 @@
-"""The four ways in which the content of the database is replaced as a whole."""
+"""The ways in which the content of the database is replaced as a whole."""
 
 from __future__ import annotations
 
@@ -14,7 +14,16 @@ import apsw
 from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE
 from ..entry import Outcome, Status, encode_outcome
 from ..errors import NodeFault
-from ..file.copying import BYTES_AT_ONCE, SYNC_BYTES, inspect_copy, need_space, open_copy, pace, put_in_place
+from ..file.copying import (
+    BYTES_AT_ONCE,
+    SYNC_BYTES,
+    duplicate,
+    inspect_copy,
+    need_space,
+    open_copy,
+    pace,
+    put_in_place,
+)
 from ..tables import (
     NO_LINEAGE,
     NO_REQUEST,
@@ -44,6 +53,7 @@ class Replacer:
 
     - :meth:`install` copies another node's pages into the file, for a member that lags.
     - :meth:`replace` exchanges the whole file, for a member whose file cannot be trusted.
+    - :meth:`renew` writes the files anew with the same content, after one was removed or swapped for a copy.
     - :meth:`adopt` accepts another program's changes to the file.
     - :meth:`restore` copies a backup into the file, when the machine applies a restore.
 
@@ -69,9 +79,6 @@ class Replacer:
         self._machine.statement = "a copy of another node's database"
         try:
             self._copy_pages(copy, check_cancelled)
-        except Exception:
-            self._file.after_failed_write()
-            raise
         finally:
             self._machine.load()
         self._machine.reset()
@@ -144,6 +151,34 @@ class Replacer:
             self._machine.open()
         self._machine.sync()
 
+    def renew(self) -> None:
+        """Put copies of the open main and -wal files in place, and open those. A crash at any point loses nothing.
+
+        Both are copied, because SQLite ties a process's -shm to the main file's inode. Scratch and the readers are
+        treated as for :meth:`replace`. Raises NoSpace, NodeFault, OSError and apsw.Error.
+        """
+        file, state = self._file, self._machine.state
+        main, wal = Path(file.connection.filename), Path(file.connection.filename_wal)
+        file.connection.execute("BEGIN IMMEDIATE")  # keeps other programs from committing or truncating the WAL
+        try:
+            file.watch.check_commits()
+            new_wal = duplicate(file.watch.checksums.wal.descriptor, wal, file.mode, lambda: None)
+            new_main = duplicate(file.connection.files.main.descriptor, main, file.mode, lambda: None)
+            if file.watch.find_mismatch():
+                raise NodeFault(f"{main} has changed again")
+            new_wal.replace(wal)
+            Path(f"{main}-shm").unlink(missing_ok=True)
+            new_main.replace(main)
+        finally:
+            file.connection.execute("ROLLBACK")
+            for path in (main, wal):
+                Path(f"{path}-sound").unlink(missing_ok=True)
+        self._machine.close()
+        self._machine.open()
+        self._machine.sync()
+        if self._machine.state != state:
+            raise NodeFault(f"{wal} has lost writes, which the next start takes from the log")
+
     def restore(self, draft: Draft, restore: Restore, clock: int) -> Decision | None:
         """Replace the content with a backup that was sent through the log in parts, in one SQLite transaction.
 
@@ -178,7 +213,7 @@ class Replacer:
                 locks.save(connection)
 
             write_state(staged, self._file.connection, save)
-            self._file.watch.check_before()
+            self._file.watch.check_commits()
             self._copy_pages(staged, lambda: None)
         except Incomplete as incomplete:
             return Decision(Outcome(Status.INCOMPLETE, message=str(incomplete)))

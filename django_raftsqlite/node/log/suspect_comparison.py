@@ -1,0 +1,132 @@
+"""The repair of a cluster in which every voter is suspect, so that none has a healthy copy to offer."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, TypeVar
+
+from ...common.clock import monotonic
+from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ...sqlite.entry import Entry, encode_entry
+from ...sqlite.errors import NodeFault
+from ...sqlite.file.content import hash_content
+from ...sqlite.file.copying import copy_database, need_space
+from ...sqlite.replay.aborts import aborts_in
+from ...sqlite.replay.machine import StateMachine
+from ..api import NodeConfig
+from ..apply.applier import Applier
+from ..integrity.divergence import majority
+from ..integrity.suspect import FileHealth
+from ..messages import MemberReport
+from ..threads import Latch, Stopped
+
+if TYPE_CHECKING:
+    from .retention import Upkeep
+
+logger = logging.getLogger("django_raftsqlite.node")
+
+RETRY_SECONDS = 60.0
+POLL_SECONDS = 0.1
+ENTRY_BYTES = 1024 * 1024
+T = TypeVar("T")
+
+
+class SuspectComparison:
+    """Compares the files of suspect members, and has this member's installed if a majority has the same content.
+
+    The members have stopped at different entries. So each brings a copy of its file to the same entry, from its own
+    log, and reports that index and the copy's hash (``result``). A copy counts only if it is intact, and passes the
+    last state that this member trusted. Loop thread, except for the work on the copy.
+    """
+
+    def __init__(
+        self, config: NodeConfig, driver: RaftDriver, applier: Applier, file_health: FileHealth, upkeep: Upkeep
+    ) -> None:
+        self._config, self._driver, self._applier = config, driver, applier
+        self._file_health, self._upkeep = file_health, upkeep
+        self._copy = config.folder / "compared.sqlite3"
+        self._next = 0.0
+        self.result: tuple[int, bytes] | None = None
+        self._discard()
+
+    def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
+        """Make, compare or discard the copy."""
+        if monotonic() < self._next or not (self.result or self._file_health.suspect):
+            return
+        address, voters = self._config.address, view.members.voters
+        wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
+        wants[address] = self._upkeep.useful_from if self._file_health.wants_copy() and self._driver.halted else None
+        index = max(wants.get(voter) or inf for voter in {address, *voters})
+        if self.result is None:
+            if address in voters and index <= view.commit_index:
+                self._next = inf
+                self._upkeep.worker.run(partial(self._hash_at, int(index)), self._done)
+        elif self.result[0] != index:
+            self._done(None)
+        else:
+            results = {peer: report.get("compared") for peer, report in heard.items()} | {address: self.result}
+            votes = {member: each[1] for member, each in results.items() if each and each[0] == index}
+            if majority(votes, voters) == self.result[1]:
+                self._install(self.result[0])
+
+    def _install(self, index: int) -> None:
+        logger.warning("node %s: all members are suspect, and a majority has its content", self._config.address)
+        driver, self._next = self._driver, inf
+        driver.note_unlogged(index)  # the same edit may have been made everywhere
+        members = driver.members_at(index) + driver.terms_at(index)
+        self._upkeep.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
+
+    def _done(self, result: tuple[int, bytes] | Exception | None) -> None:
+        self._next, self.result = 0.0, result if isinstance(result, tuple) else None
+        if self.result is None:
+            self._upkeep.worker.run(self._discard, lambda _: None)
+        if isinstance(result, Exception) and not isinstance(result, Stopped):
+            self._next = monotonic() + RETRY_SECONDS
+            logger.error("all members are suspect, and %s cannot be used: %s", self._config.name, result)
+
+    def _discard(self) -> None:
+        for path in self._config.folder.glob(f"{self._copy.name}*"):
+            path.unlink()
+
+    def _hash_at(self, index: int) -> tuple[int, bytes]:
+        config, trusted = self._config, self._file_health.trusted
+        if self._ask(self._applier.call, self._applier.guard.is_overwritten):  # then the WAL is another file's
+            need_space(config.folder, config.name.stat().st_size)
+            shutil.copy(config.name, self._copy)
+        else:
+            copy_database(config.name, self._copy, config.mode, self._left)
+        with closing(StateMachine(self._copy, config.registrars, mode=config.mode, durable=False)) as machine:
+            following, passed = machine.applied_index + 1, trusted in (None, machine.digest.hex())
+            while entries := self._ask(
+                self._driver.call, partial(self._driver.entries, following, index, ENTRY_BYTES)
+            ):
+                for at, term, payload in entries:
+                    verdict = self._applier.verdicts.get(at)
+                    if at != following or (verdict and verdict.held):
+                        raise NodeFault(f"the log cannot supply entry {following}")
+                    aborts = aborts_in((each.index, each.payload) for each in verdict.carried) if verdict else None
+                    machine.apply(at, term, payload or encode_entry(Entry(machine.time, ())), aborts=aborts)
+                    following, passed = at + 1, passed or trusted == machine.digest.hex()
+            content = hash_content(machine.file.connection, self._left)
+            if content.problem or content.at != index or not passed or not machine.file.empty_wal(lambda: False):
+                raise NodeFault(content.problem or "it is not a state of this cluster's log")
+        return index, content.digest
+
+    def _ask(self, call: Callable[[Callable[[], object]], object], question: Callable[[], T]) -> T:
+        """Return the answer to a question that must run on the thread behind ``call``."""
+        reply: Latch[tuple[T]] = Latch()
+        call(lambda: reply.set((question(),)))
+        answer = reply.wait(self._left)
+        assert answer is not None
+        return answer[0]
+
+    def _left(self) -> float:
+        if self._upkeep.worker.stopping or self._file_health.suspect is None:
+            raise Stopped
+        return POLL_SECONDS
