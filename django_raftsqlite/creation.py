@@ -15,6 +15,7 @@ import apsw
 from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.sqlite3.creation import DatabaseCreation as SQLiteDatabaseCreation
 
+from .common.files import hide_from_git
 from .common.unhooked import UnhookedConnection
 from .configuration import TEST
 from .node.registry import close_node
@@ -103,6 +104,7 @@ class DatabaseCreation(SQLiteDatabaseCreation):
             return path if self._autoclobber and os.access(path, os.W_OK) else None
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            hide_from_git(path.parent)
         except OSError as error:
             self.log(f'The test database cannot be kept ({error}): name a place for it in TEST["NAME"].')
             return None
@@ -143,9 +145,8 @@ class DatabaseCreation(SQLiteDatabaseCreation):
 
     def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:
         path = Path(self.get_test_db_clone_settings(suffix)["NAME"])
-        if keepdb and path.exists():
-            return
-        self._remove_old(path, verbosity, autoclobber=True)
+        # A kept clone would lack new migrations.
+        self._remove_old(path, 0 if keepdb else verbosity, autoclobber=True)
         _copy(Path(self.connection.settings_dict["NAME"]), path)
 
     def setup_worker_connection(self, _worker_id: int) -> None:

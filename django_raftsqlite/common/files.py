@@ -6,7 +6,9 @@ import codecs
 import errno
 import fcntl
 import os
+import re
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
@@ -96,6 +98,21 @@ def make_folder(folder: Path, mode: int) -> None:
     # Whatever the umask. What a folder inherits, its files are to inherit, too: the group of several users.
     folder.chmod(searchable | folder.stat().st_mode & stat.S_ISGID)
     sync(folder.parent)
+
+
+def hide_from_git(folder: Path) -> None:
+    """Give a folder a .gitignore that covers all of it, unless it has one. A failure is left to the next call."""
+    with suppress(OSError):
+        if not (path := folder / ".gitignore").exists() or not path.stat().st_size:
+            put(path, "*\n", durable=False)
+
+
+def is_mount_point(path: Path) -> bool:
+    """Return whether a file is mounted by itself. `os.path.ismount` misses a mount within one file system."""
+    name = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % ord(found[0]), os.fsencode(path.resolve()))
+    with suppress(OSError):
+        return any(line.split(b" ")[4:5] == [name] for line in Path("/proc/self/mountinfo").read_bytes().split(b"\n"))
+    return False
 
 
 _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import sys
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any
@@ -86,3 +88,9 @@ def catching_up(told: Mapping[str, Any]) -> str:
 def known(value: object) -> str:
     """A value, or "?" where it is not known."""
     return "?" if value is None else str(value)
+
+
+def escape_unencodable() -> None:
+    """Let the standard output escape what its encoding lacks, as the standard error does, instead of failing."""
+    if isinstance(out := sys.stdout, io.TextIOWrapper) and (out.errors == "strict" or out.encoding != "utf-8"):
+        out.reconfigure(errors="backslashreplace")

@@ -10,9 +10,9 @@ import signal
 import struct
 import subprocess
 import sys
-from pathlib import Path
 
 from ..common.clock import boottime
+from ..common.processes import is_suspended
 from ..exceptions import Error
 from ..node.api import NodeConfig
 from ..node.registry import open_node
@@ -82,17 +82,9 @@ def main() -> None:
         if os.getppid() != holder:  # The holder's forked children may keep the pipe open after its exit.
             return
         renewed = boottime()
-        if not _is_stopped(holder):
+        if not is_suspended(holder):
             with contextlib.suppress(Error, StatementError):
                 timeout = renewal_timeout(renewal.lease / 1000, config.timeout)
                 token, _ = open_node(config).request_lock(renewal, timeout=timeout)
                 if not token:
                     return
-
-
-def _is_stopped(pid: int) -> bool:
-    """Return whether a signal such as SIGSTOP has suspended a process. Return False on a system without /proc."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"T"
-    except OSError:
-        return False

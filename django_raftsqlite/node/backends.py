@@ -17,6 +17,7 @@ import apsw
 from ..common import files
 from ..common.clock import monotonic
 from ..common.interruptions import raise_if_interruption
+from ..common.processes import describe_silence, is_suspended
 from ..common.shortages import outlives_shortages
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
@@ -35,6 +36,7 @@ from .reopening import Reopener
 from .start import ownership
 from .start.greenlets import who_replaced_threads
 from .start.lock import FolderLock
+from .start.members_file import is_alone
 from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -246,7 +248,7 @@ class Backends:
                 # A killed process releases its lock a moment before its port.
                 if not _port_in_use(error) or self.closed or monotonic() > deadline:
                     raise
-            self._trouble = text = self._no_host_error(problem, None if lock is None else lock.holder)
+            self._trouble = text = self._no_host_error(problem, FolderLock(self.config.folder, 0).holder)
             if self.closed or monotonic() > deadline:
                 if lock is None and self._readers is None:  # never attached, so probably misconfigured
                     raise OperationalError(text)
@@ -256,6 +258,11 @@ class Backends:
     def _attach(self) -> AttachedNode:
         attached = AttachedNode(self.config, wire.connect(self.config.folder))
         try:
+            if not self.config.name.exists() and self._readers is None and is_alone(self.config):
+                raise OperationalError(
+                    f"{self.config.name} is gone, but process {attached.host_pid} still hosts its node. Put the file "
+                    f"back, or end that process. To start over, then delete {self.config.folder} too"
+                )
             if self._may_host():
                 attached.watch(self._succeed)
             self._open_readers()
@@ -338,27 +345,32 @@ class Backends:
         return self.config.host and who_replaced_threads() is None
 
     def _no_host_error(self, problem: str, holder: int | None) -> str:
-        library = who_replaced_threads()
-        if library is not None:
+        library, suspended = who_replaced_threads(), is_suspended(holder)
+        if library is not None and not suspended:
             return (
                 f"no process hosts the node of {self.config.name} ({problem}), and this one cannot: {library} has "
                 "replaced the threads that a node needs. Start `manage.py raft node` beside it"
             )
-        if not self.config.host:
+        if not self.config.host and not suspended:
             return (
                 f"no process hosts the node of {self.config.name} ({problem}), and this one may not: start one with "
                 '`manage.py raft node`, or remove OPTIONS["host"] = False'
             )
+        silence = describe_silence(holder) + ("" if suspended else f": {problem}")
         who = "the process" if holder is None else f"process {holder}"
-        return (
-            f"{who}, which holds the lock of {self.config.folder} and so hosts its node, does not answer: {problem}"
-        )
+        return f"{who}, which holds the lock of {self.config.folder} and so hosts its node, {silence}"
 
     def _prepare(self) -> FolderLock:
         """Create the node's folder if necessary, and return the folder's lock, not yet acquired."""
         folder, mode = self.config.folder, self.config.mode
+        if files.is_mount_point(self.config.name) and not (files.is_mount_point(folder) or folder.is_symlink()):
+            raise OperationalError(
+                f"{self.config.name} is a mount point, so its log and -wal would be lost with the container. "
+                'Mount the directory instead, as with `-v ./data:/app/data`, and let "NAME" be a file in it'
+            )
         try:
             files.make_folder(folder, mode)
+            files.hide_from_git(folder)
             return FolderLock(folder, mode)
         except OSError as error:
             raise OperationalError(f"the node's directory {folder} cannot be created: {error}") from error

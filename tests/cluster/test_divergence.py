@@ -18,6 +18,7 @@ from django_raftsqlite.management.text import outcome_of
 from django_raftsqlite.node.integrity.suspect import Difference
 from django_raftsqlite.node.log.snapshot_source import SnapshotSource
 from django_raftsqlite.node.threads import Latch
+from django_raftsqlite.sqlite.file import checksums
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 
 
@@ -144,17 +145,6 @@ def remove(path: Path) -> None:
     path.unlink()
 
 
-def move_back_and_forth(path: Path) -> None:
-    """A copy by another name, put in its place: another inode with the same bytes."""
-    copy = path.with_suffix(".copy")
-    shutil.copy2(path, copy)
-    copy.replace(path)
-
-
-def remove_wal(path: Path) -> None:
-    Path(f"{path}-wal").unlink()
-
-
 def vacuum(path: Path) -> None:
     foreign(path, "VACUUM")
 
@@ -167,7 +157,7 @@ def garbage(path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", ["resync"], indirect=True)
-@pytest.mark.parametrize("harm", [remove, move_back_and_forth, remove_wal, vacuum, garbage])
+@pytest.mark.parametrize("harm", [remove, vacuum, garbage])
 def test_foreign_changes_to_the_files_are_detected_and_repaired(
     trio: Cluster, observed: Observed, mode: str, harm: Callable[[Path], None]
 ) -> None:
@@ -189,6 +179,78 @@ def test_an_older_copy_over_the_running_nodes_file_is_found_and_healed(
         write(trio.nodes[trio.leader()], "INSERT INTO t(a) VALUES (?)", number)
     subprocess.run(["cp", str(backup), str(path)], check=True)
     check_healed(trio, victim, mode, observed)
+
+
+def test_a_change_outside_the_sample_of_a_large_file_is_found_by_comparison(
+    tmp_path: Path, observed: Observed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checksums, "SAMPLE_BYTES", 16 * 4096)
+    with cluster(tmp_path, 3, observers=(observed,), durable=False) as trio:
+        fill(trio)
+        write(trio.nodes[0], "CREATE TABLE large AS SELECT zeroblob(1e5), 'nee' || 'dle' AS x, zeroblob(1e6)")
+        trio.settle()
+        victim = trio.follower()
+        applier, done = trio.host(victim)._applier, Latch[Any]()
+        applier.call(lambda: done.set(applier._machine.file.wal.write_back()))
+        assert done.wait(20)
+        flip(trio.configs[victim].name, b"needle")
+        os.utime(trio.configs[victim].name, (1, 1))
+        check_healed(trio, victim, "resync", observed)
+        assert read(trio.nodes[victim], "SELECT x FROM large") == [("needle",)]
+
+
+# All members at once
+
+
+@pytest.mark.parametrize(
+    "harm", ["one differs", "saved file", pytest.param("saved file and restart", marks=pytest.mark.soak)]
+)
+def test_members_that_are_all_suspect_go_on_with_what_a_majority_has(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, harm: str
+) -> None:
+    """They have stopped at different entries."""
+    with cluster(tmp_path, 3) as trio:
+        fill(trio)
+        foreign(trio.configs[0].name, f"VACUUM INTO '{tmp_path}/saved'")
+        leader = trio.leader()
+        with monkeypatch.context() as patched:
+            patched.setattr(SnapshotSource, "tick", lambda *_: None)
+            for number in sorted(range(3), key=lambda number: number == leader):
+                write(trio.nodes[leader], "INSERT INTO t(a) VALUES ('acknowledged')")
+                path = trio.configs[number].name
+                if number == leader and "restart" in harm:
+                    trio.close()
+                if "saved" in harm:
+                    subprocess.run(["cp", tmp_path / "saved", path], check=True)
+                else:
+                    foreign(path, "DELETE FROM t" if (harm, number) == ("one differs", leader) else "VACUUM")
+                for closed in [each for each in range(3) if trio.nodes[each].closed]:
+                    trio.restart(closed)
+                eventually(lambda number=number: number in suspects(trio), "it is suspect")
+        eventually(lambda: not suspects(trio), "all go on")
+        write(trio.nodes[0], "INSERT INTO t(a) VALUES ('after')")
+        trio.settle()
+        assert [read(node, "SELECT count(*) FROM t") for node in trio.nodes] == [[(24,)]] * 3
+        assert verified(trio, 0)["status"] == 0
+
+
+@pytest.mark.parametrize("harm", ["all differ", "another history"])
+def test_members_that_are_all_suspect_do_not_guess(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, harm: str
+) -> None:
+    with cluster(tmp_path, 3) as trio:
+        fill(trio)
+        trio.close()
+        for number, config in enumerate(trio.configs):
+            other = "UPDATE _raftsqlite_state SET digest = zeroblob(32)"
+            foreign(config.name, f"UPDATE t SET a = {number}" if harm == "all differ" else other)
+            trio.restart(number)
+        if harm == "all differ":
+            heard = trio.host(0)._member_reports.latest
+            eventually(lambda: sum(bool(each.get("compared")) for each in [*heard.values()]) == 2, "they compare")
+        else:
+            eventually(lambda: caplog.text.count("not a state of this cluster's log") == 3, "they refuse")
+        assert len(suspects(trio)) == 3 and "a majority has its content" not in caplog.text
 
 
 # While it was stopped

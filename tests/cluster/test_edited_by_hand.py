@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -227,6 +228,63 @@ def test_a_file_that_is_replaced_while_the_node_runs_is_refused_until_the_next_s
         write(node, "INSERT INTO t VALUES ('lost')")
     node.close()
     stays(start(), [("monday",)])
+    (aside,) = config.folder.glob("replaced-*")
+    assert (aside / "db.sqlite3-wal").stat().st_size and b"wednesday" in (aside / "log.sqlite3").read_bytes()
+    assert "It lacks 4 of this node's writes" in caplog.text and str(aside) in caplog.text
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("away", "back"), [("mv $0 $0.x", "mv $0.x $0"), ("cp $0 $0.x; : > $0", "cp $0.x $0")])
+def test_a_node_that_has_stopped_goes_on_with_all_writes_when_its_file_is_back(
+    config: NodeConfig, start: Open, away: str, back: str, restarts: bool
+) -> None:
+    node = start()
+    write(node, "CREATE TABLE t AS SELECT 'acknowledged' AS x")
+    subprocess.run(["sh", "-c", away, config.name], check=True)
+    eventually(lambda: node.status()["role"] == "failed", "it stops")
+    if restarts:
+        node.close()
+    subprocess.run(["sh", "-c", back, config.name], check=True)
+    node = start() if restarts else node
+    eventually(lambda: node.status()["role"] == "leader", "it goes on")
+    stays(node, [("acknowledged",)])
+
+
+@pytest.mark.parametrize("tool", ["cp $0 $0.x; mv $0.x $0", "rm $0-wal $0-shm"])
+def test_files_that_are_swapped_or_deleted_are_put_back_for_all_readers(
+    config: NodeConfig, start: Open, tool: str
+) -> None:
+    node = start()
+    write(node, "CREATE TABLE t AS SELECT 'acknowledged' AS x")
+    assert read(node, ALL)
+    subprocess.run(["sh", "-c", tool, config.name], check=True)
+    write(node, "UPDATE t SET x = x || '!'")
+    stays(node, [("acknowledged!",)])
+
+
+def test_an_earlier_releases_guess_that_the_file_was_replaced_discards_nothing(
+    config: NodeConfig, start: Open
+) -> None:
+    killed(config, "CREATE TABLE t AS SELECT 'acknowledged' AS x")
+    note = config.folder / "file.json"
+    note.write_text(json.dumps(json.loads(note.read_text()) | {"synced": True, "whole": ["", -1, ""]}))
+    stays(start(), [("acknowledged",)])
+
+
+def test_a_process_that_reads_its_own_files_keeps_its_locks(config: NodeConfig, start: Open) -> None:
+    node = start()
+    write(node, "CREATE TABLE t(x)")
+    for path in filter(Path.is_file, config.name.parent.rglob("*")):
+        path.read_bytes()
+    for path, code in [
+        (config.folder / "lock", "import fcntl; fcntl.lockf(open(path, 'r+'), fcntl.LOCK_EX | fcntl.LOCK_NB)"),
+        (config.folder / "log.sqlite3", "sqlite3.connect(path, 0).execute('PRAGMA user_version')"),
+        (config.name, "sqlite3.connect(path, 0).execute('PRAGMA journal_mode = DELETE')"),
+    ]:
+        command = [sys.executable, "-c", f"import sqlite3; path = {str(path)!r}; {code}"]
+        said = subprocess.run(command, check=False, capture_output=True, text=True).stderr
+        assert "database is locked" in said or "BlockingIOError" in said, path
+    stays(node, [])
 
 
 def test_a_file_that_was_deleted_is_made_again_from_a_log_that_has_everything(

@@ -18,6 +18,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, NotSupportedError, connections, t
 from ...backups.progress import Progress
 from ...checks.migrations import before_migrating, of_tables
 from ...common.clock import monotonic
+from ...common.wording import escape_unencodable
 from ...configuration import TEST
 from ...consistency import reads
 from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout, Unavailable
@@ -78,6 +79,7 @@ class Command(Overridden):
         )
 
     def execute(self, *args: Any, **options: Any) -> Any:
+        escape_unencodable()
         before = announcer.set(self._announce if options.get("verbosity", 1) else announcer.get())
         try:
             return super().execute(*args, **options)

@@ -10,6 +10,7 @@ from django.core.management.base import BaseCommand, CommandError, DjangoHelpFor
 from django.db import DEFAULT_DB_ALIAS
 
 from ... import __version__
+from ...common.wording import escape_unencodable
 from ..arguments import Verbs
 from ..context import Context
 from ..overview import overview
@@ -127,6 +128,7 @@ class Command(BaseCommand):
         parser.formatter_class = Formatter
 
     def handle(self, *_args: Any, verb: str | None, **options: Any) -> None:
+        escape_unencodable()
         if verb is None:
             raise CommandError(f"write a verb.\n\n{self._overview}", returncode=2)
         try:

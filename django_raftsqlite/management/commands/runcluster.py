@@ -23,6 +23,7 @@ from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
 from django_raftsqlite.common.clock import monotonic
+from django_raftsqlite.common.wording import escape_unencodable
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
 from django_raftsqlite.configuration.following import followed_by
@@ -81,6 +82,7 @@ class Command(BaseCommand):
         parser.add_argument("--no-restart", action="store_true", help="do not restart a node that ends")
 
     def handle(self, *_args: Any, **options: Any) -> int | None:  # type: ignore[override]
+        escape_unencodable()
         self._colour = not options["no_color"] and (options["force_color"] or supports_color())
         aliases = our_aliases()
         if not aliases:

@@ -116,6 +116,8 @@ def require_free_ports(nodes: Sequence[PlannedNode]) -> None:
 def _make_private(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not any(folder.iterdir()) or folder.name == ".raftsqlite":  # --dir may name a folder with other files
+            files.hide_from_git(folder)
     except OSError as error:
         raise ClusterError(f"the directory {folder} cannot be created: {error.strerror}") from error
 

@@ -71,12 +71,13 @@ def _entry(namespace: Namespace, options: Mapping[str, Any]) -> Entry:
 
 def _get(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
     value = _entry(namespace, options).value
-    if isinstance(value, bytes):
+    text = value if isinstance(value, str | bytes) else json.dumps(value, ensure_ascii=False)
+    encoding = getattr(out, "encoding", None) or "utf-8"
+    if isinstance(text, str) and text.encode(encoding, "ignore").decode(encoding) == text:
+        out.write(text, ending="\n" if out.isatty() else "")
+    else:  # escapes would change the value
         out.flush()
-        getattr(out, "buffer", sys.stdout.buffer).write(value)
-        return
-    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    out.write(text, ending="\n" if out.isatty() else "")
+        getattr(out, "buffer", sys.stdout.buffer).write(text.encode() if isinstance(text, str) else text)
 
 
 def _standard_input() -> bytes:

@@ -13,6 +13,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from ... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, is_interruption, on_interruption, raise_if_interruption
+from ...common.processes import describe_silence
 from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, start_thread
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
@@ -264,6 +265,7 @@ class AttachedNode:
         self.lost = True
         process = f" (process {self.host_pid})" if self.host_pid else ""
         problem = "does not answer" if isinstance(error, InternalTimeoutError) else "has ended"
+        problem = describe_silence(self.host_pid) if isinstance(error, TimeoutError) else "has ended"
         return HostLost(f"the process that hosts the node{process} {problem}")
 
     def _connect(self) -> socket.socket:

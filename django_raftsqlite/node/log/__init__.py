@@ -9,5 +9,5 @@
 - ``archive_fetch`` fetches unarchived entries from other members when the leader's log lacks the entries.
 - ``archive_history`` finds the index at which an archive diverges from this node's log.
 - ``archive_watch`` checks that all members share the storage, and reads the outcomes of restore drills.
-- ``suspect_comparison`` makes a snapshot of a suspect file, if all voters are suspect and a majority agrees.
+- ``suspect_comparison`` makes a snapshot of a suspect file, if all members are suspect and a majority agrees.
 """

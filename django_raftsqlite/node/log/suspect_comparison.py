@@ -1,4 +1,4 @@
-"""The repair of a cluster in which every voter is suspect, so that none has a healthy copy to offer."""
+"""The repair of a cluster in which every member is suspect, so that none has a healthy copy to offer."""
 
 from __future__ import annotations
 
@@ -62,9 +62,11 @@ class SuspectComparison:
         address, voters = self._config.address, view.members.voters
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
         wants[address] = self._upkeep.useful_from if self._file_health.wants_copy() and self._driver.halted else None
-        index = max(wants.get(voter) or inf for voter in {address, *voters})
+        index = max(
+            self._driver.newest_payload, *(wants.get(each) or inf for each in {address, *view.members.by_address})
+        )
         if self.result is None:
-            if address in voters and index <= view.commit_index:
+            if index <= view.commit_index:
                 self._next = inf
                 self._upkeep.worker.run(partial(self._hash_at, int(index)), self._done)
         elif self.result[0] != index:

@@ -1,0 +1,19 @@
+"""The state of another process."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+
+def is_suspended(pid: int | None) -> bool:
+    """Return whether a signal such as SIGSTOP has suspended a process. Return False on a system without /proc."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"T"
+    except OSError:
+        return False
+
+
+def describe_silence(pid: int | None) -> str:
+    """Return the end of a sentence about a process that does not answer."""
+    advice = f", because it is suspended: continue it with `fg` or `kill -CONT {pid}`, or end it"
+    return "does not answer" + (advice if is_suspended(pid) else "")
