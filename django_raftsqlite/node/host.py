@@ -669,18 +669,16 @@ class HostedNode(Calls):
     def on_wrong_file(self, error: Distrust) -> None:
         reason = str(error)
         if isinstance(error, ForeignWrite) and self.alone():
-            reason += (
-                f". Restart this process to continue with the file that is there at that time (process {os.getpid()} "
-                "hosts the node), or put the former file back"
-            )
+            reason += ". Restart this process to continue with the file that is there at that time"
+            reason += f" (process {os.getpid()} hosts the node), or put the former file back"
         self.distrust(reason)
 
     def expect_file(self, expected: Expected | None) -> bool:
-        self._note.expect(expected if self.alone() else None)
-        return self._note.is_in_place()
+        return self._note.expect(expected if self.alone() else None)
 
     def on_renewed(self) -> None:
         self._file_health.reopen_readers()
+        self.reopens |= self.failed is not None and self._applier.guard.halted
 
     def on_touched(self, reason: str) -> None:
         self._driver.call(self._startup_comparison.begin, reason)
@@ -745,14 +743,9 @@ class HostedNode(Calls):
             )
             self._driver.call(self._health.fail, reason)
             self._driver.call(self._driver.fail, reason)
-            if self.reopens:
-                self.reopen()
-
-    def reopen(self) -> None:
-        self.reopens = True
-        if self._backends is not None:
-            with suppress(RuntimeError):  # without a thread, the backends try again later
-                self._backends.reopener.schedule()
+            if self._backends is not None and self.reopens:
+                with suppress(RuntimeError):  # without a thread, the backends try again later
+                    self._backends.reopener.schedule()
 
     def distrust(self, reason: str, index: int | None = None) -> None:
         if self.failed is None:

@@ -210,10 +210,7 @@ class Host(Protocol):
         """Record for the next start which pages the file lacks, if any. Return False if the node's folder is gone."""
 
     def on_renewed(self) -> None:
-        """Make all readers open the database anew, because its files were replaced with the same content."""
-
-    def reopen(self) -> None:
-        """Have a node that has failed closed and opened again."""
+        """Reopen all readers, and a node that had stopped, because the files were written anew."""
 
     def on_touched(self, reason: str) -> None:
         """Have the members compare their content, because this node cannot tell whether its own has changed."""

@@ -82,6 +82,15 @@ class Latch(Generic[T]):
         return self._value
 
 
+def call_and_wait(call: Callable[..., object], job: Callable[[], T], go_on: Callable[[], object]) -> T:
+    """Run ``job`` on another thread through ``call``, and return its result. ``go_on`` may raise to end the wait."""
+    reply: Latch[tuple[T]] = Latch()
+    call(lambda: reply.set((job(),)))
+    answer = reply.wait(lambda: (go_on(), 0.1)[1])
+    assert answer is not None
+    return answer[0]
+
+
 class Signal:
     """An event for one waiting thread, which each wait resets. Even the garbage collector may set it."""
 

@@ -631,6 +631,8 @@ class Applier:
     def _next(self) -> Task:
         """Wait for the next task. Meanwhile keep the WAL small, unless the node is stuck."""
         while not self.guard.halted and (self._maintaining or self._put_off):
+            if self._machine.file.watch.unsure:
+                self._maintain(self.guard.check)
             if not self._put_off:
                 self._maintain(self._checkpoints.maintain)
                 self._heap.after(self._entries_out)
@@ -643,9 +645,10 @@ class Applier:
             self._maintain(self._checkpoints.on_idle)
             if self.stuck is None:
                 self._reserve.make()
-        while self.guard.await_file():
+        while self.guard.awaits_file:
             with suppress(queue.Empty):
                 return self._wait(CHECK_INTERVAL_SECONDS)
+            self.guard.renew()
         return self._wait(None)
 
     def _wait(self, timeout: float | None) -> Task:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import apsw
@@ -12,7 +13,7 @@ from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
 from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.machine import StateMachine
 from ..messages import Host
-from ..threads import Latch, Stopped
+from ..threads import Stopped, call_and_wait
 from .speculation import ScratchLane
 
 if TYPE_CHECKING:
@@ -20,14 +21,13 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-POLL_SECONDS = 0.1
-
 
 class FileGuard:
     """The guard that detects writes by other programs, and decides whether entries may still be applied to the file.
 
     ``halted`` means that no entry is applied until the file is replaced. Any thread may read and set ``halted``, but
     only :meth:`replaced` clears the flag. ``resyncs`` counts the replacements, and may be read by any thread.
+    ``awaits_file`` means that a single node has stopped, and that :meth:`renew` should be tried now and then.
 
     Any thread that may block can call :meth:`confirm`. The other methods belong to the apply thread, or to the thread
     that closes the applier after the apply thread has ended.
@@ -43,7 +43,7 @@ class FileGuard:
         self._applier = applier
         self.halted = halted
         self.resyncs = 0
-        self._awaits_file = False
+        self.awaits_file = False
 
     def check(self) -> None:
         """Check now whether another program has changed the database file, and raise ForeignWrite if so."""
@@ -62,14 +62,7 @@ class FileGuard:
         Raises Distrust if the file cannot be trusted. Raises Stopped if the applier is halted, or the file was
         replaced meanwhile.
         """
-
-        def left() -> float:
-            go_on()
-            return POLL_SECONDS
-
-        reply: Latch[Exception | bool] = Latch()
-        self._applier.call(lambda: reply.set(self._answer()))
-        answer = reply.wait(left)
+        answer = call_and_wait(self._applier.call, self._answer, go_on)
         if isinstance(answer, Exception):
             raise answer
         if self.resyncs != resyncs:
@@ -107,7 +100,7 @@ class FileGuard:
         if isinstance(error, ForeignWrite):
             if not error.edited:
                 self._file.leave_wal()
-                if self._renew():
+                if self.renew():
                     logger.warning("%s. The content is unchanged, so the node continues", error)
                     return
             elif self._host.alone() and self._adopt(str(error)):
@@ -122,25 +115,19 @@ class FileGuard:
         except (AttributeError, OSError):  # the former after the file could not be opened again
             return True
 
-    def await_file(self) -> bool:
-        """Have a single node that has stopped reopened if its file is back. Return whether to call this again."""
-        if self._awaits_file and self._renew():
-            self._host.reopen()
-        return self._awaits_file
-
-    def _renew(self) -> bool:
+    def renew(self) -> bool:
         """Open the files anew if the main file has the right content, and return whether that was done."""
-        self._awaits_file = False
+        self.awaits_file = False
         try:
             expected = self._file.watch.find_mismatch()
-            if not self._host.expect_file(expected) or expected is not None or self._applier.closing:
-                self._awaits_file = self._host.alone()
+            if not self._host.expect_file(expected) or expected is not None:
+                self.awaits_file = self._host.alone()
                 return False
-            with self._lane.apply(), self._lane.without_scratch():
+            with self._lane.apply(), nullcontext() if self._applier.closing else self._lane.without_scratch():
                 self._machine.replacer.renew()
         except (apsw.Error, OSError, NodeFault, NoSpace) as error:
             logger.warning("the files of %s cannot be written anew: %s", self._file.path, error)
-            self._awaits_file = isinstance(error, NoSpace) and self._host.alone()
+            self.awaits_file = isinstance(error, NoSpace) and self._host.alone()
             return False
         self.resyncs += 1
         self._host.on_renewed()

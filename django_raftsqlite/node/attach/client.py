@@ -264,8 +264,7 @@ class AttachedNode:
     def _gone(self, error: Exception) -> HostLost:
         self.lost = True
         process = f" (process {self.host_pid})" if self.host_pid else ""
-        problem = "does not answer" if isinstance(error, InternalTimeoutError) else "has ended"
-        problem = describe_silence(self.host_pid) if isinstance(error, TimeoutError) else "has ended"
+        problem = describe_silence(self.host_pid) if isinstance(error, InternalTimeoutError) else "has ended"
         return HostLost(f"the process that hosts the node{process} {problem}")
 
     def _connect(self) -> socket.socket:

@@ -95,7 +95,7 @@ class FileNote:
             wal_bytes = database.with_name(f"{database.name}-wal").stat().st_size
         except FileNotFoundError:
             wal_bytes = None
-        if not database.exists() or not database.stat().st_size:  # SQLite would delete the -wal of an empty file
+        if not database.exists() or (wal_bytes and not database.stat().st_size):  # SQLite would delete that -wal
             self.complete = False
             return f"{database.name} is gone"
         if expected is not None:
@@ -179,14 +179,11 @@ class FileNote:
         self.touched = None
         self._put(durable=False)
 
-    def expect(self, expected: Expected | None) -> None:
-        """Record the pages that the main file should have but lacks, or None once it has them. Raises OSError."""
+    def expect(self, expected: Expected | None) -> bool:
+        """Record the pages that the main file lacks, if any. Return False if the folder is gone. Raises OSError."""
         if expected != self._expected:
             self._expected = expected
             self._put(durable=self._config.durable)
-
-    def is_in_place(self) -> bool:
-        """Return whether the node's folder is still the one that this process has locked."""
         return self._read_lock_inode() == self._lock_inode
 
     def _read_lock_inode(self) -> int | None:

@@ -71,7 +71,7 @@ class SuspectMarker:
         self.removed = False
         self.generation = 0
         self.applied = 0
-        self.digest: str | None = None
+        self.digest: str | None = None  # earlier releases recorded none
         self._reload()
 
     def permit(self) -> int:
@@ -168,21 +168,16 @@ class FileHealth:
         self._host = host
         self._events = events
         self._config = config
-        self._mark = SuspectMarker(config.folder)
+        self.mark = SuspectMarker(config.folder)
         self._mutex = threading.Lock()
         self._resynced: list[float] = []
         self.suspect: str | None = None
-        self.min_index = self._mark.applied if self._mark.suspect is not None else 0
+        self.min_index = self.mark.applied if self.mark.suspect is not None else 0
 
     @property
     def noted(self) -> str | None:
         """The reason for suspicion that is stored in ``suspect.json``, possibly by an earlier run, or None."""
-        return self._mark.suspect
-
-    @property
-    def trusted(self) -> str | None:
-        """The digest of the last state before the suspicion, or None if an earlier release did not record it."""
-        return self._mark.digest
+        return self.mark.suspect
 
     def belongs(self, removed: str | None) -> None:
         """Forbid reads if this node was removed from the cluster, or allow reads again once it is a member again.
@@ -190,9 +185,9 @@ class FileHealth:
         ``removed`` is the reason for the removal, or None for a member. A removed node's content becomes outdated.
         """
         if removed is not None:
-            self._mark.set(removed, removed=True)
-        elif self._mark.removed:
-            self._mark.set(None)
+            self.mark.set(removed, removed=True)
+        elif self.mark.removed:
+            self.mark.set(None)
 
     def distrust(self, reason: str, index: int | None = None, *, applied: int = 0, digest: bytes = b"") -> None:
         """Mark the database file as suspect, because it may not contain what the log's entries produced. Any thread.
@@ -211,7 +206,7 @@ class FileHealth:
             self.min_index = max(self.min_index, applied)
         self._host.stop_applying()
         try:
-            self._mark.set(reason, self.min_index, digest=self.trusted if self.noted else digest.hex())
+            self.mark.set(reason, self.min_index, digest=self.mark.digest if self.noted else digest.hex())
         except OSError as error:
             self._host.fail(f"this node is suspect ({reason}), and could not record that on disk: {error}")
             return
@@ -227,8 +222,8 @@ class FileHealth:
     def reopen_readers(self) -> None:
         """Make each later read of any process open the database file anew. Raises OSError."""
         with self._mutex:
-            if self.suspect is None and not self._mark.removed:
-                self._mark.set(None)
+            if self.suspect is None and not self.mark.removed:
+                self.mark.set(None)
         time.sleep(CHECK_SECONDS)
 
     def undecided(self, member: str, reason: str, index: int) -> None:
@@ -248,7 +243,7 @@ class FileHealth:
     def restored(self) -> None:
         """End the suspicion, because a healthy member's copy has replaced the database file. Loop thread."""
         self._resynced.append(monotonic())
-        self._mark.set(None)
+        self.mark.set(None)
         with self._mutex:
             reason, self.suspect, self.min_index = self.suspect, None, 0
         logger.warning(

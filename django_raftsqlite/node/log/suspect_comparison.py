@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
@@ -24,7 +24,7 @@ from ..apply.applier import Applier
 from ..integrity.divergence import majority
 from ..integrity.suspect import FileHealth
 from ..messages import MemberReport
-from ..threads import Latch, Stopped
+from ..threads import Stopped, call_and_wait
 
 if TYPE_CHECKING:
     from .retention import Upkeep
@@ -32,9 +32,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("django_raftsqlite.node")
 
 RETRY_SECONDS = 60.0
-POLL_SECONDS = 0.1
 ENTRY_BYTES = 1024 * 1024
-T = TypeVar("T")
 
 
 class SuspectComparison:
@@ -59,12 +57,10 @@ class SuspectComparison:
         """Make, compare or discard the copy."""
         if monotonic() < self._next or not (self.result or self._file_health.suspect):
             return
-        address, voters = self._config.address, view.members.voters
+        address, members = self._config.address, view.members
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
         wants[address] = self._upkeep.useful_from if self._file_health.wants_copy() and self._driver.halted else None
-        index = max(
-            self._driver.newest_payload, *(wants.get(each) or inf for each in {address, *view.members.by_address})
-        )
+        index = max(self._driver.newest_payload, *(wants.get(each) or inf for each in {address, *members.by_address}))
         if self.result is None:
             if index <= view.commit_index:
                 self._next = inf
@@ -74,7 +70,7 @@ class SuspectComparison:
         else:
             results = {peer: report.get("compared") for peer, report in heard.items()} | {address: self.result}
             votes = {member: each[1] for member, each in results.items() if each and each[0] == index}
-            if majority(votes, voters) == self.result[1]:
+            if majority(votes, members.voters) == self.result[1]:
                 self._install(self.result[0])
 
     def _install(self, index: int) -> None:
@@ -97,17 +93,15 @@ class SuspectComparison:
             path.unlink()
 
     def _hash_at(self, index: int) -> tuple[int, bytes]:
-        config, trusted = self._config, self._file_health.trusted
-        if self._ask(self._applier.call, self._applier.guard.is_overwritten):  # then the WAL is another file's
+        config, raft, go_on, trusted = self._config, self._driver, self._go_on, self._file_health.mark.digest
+        if call_and_wait(self._applier.call, self._applier.guard.is_overwritten, go_on):  # so ignore the WAL
             need_space(config.folder, config.name.stat().st_size)
             shutil.copy(config.name, self._copy)
         else:
-            copy_database(config.name, self._copy, config.mode, self._left)
+            copy_database(config.name, self._copy, config.mode, go_on)
         with closing(StateMachine(self._copy, config.registrars, mode=config.mode, durable=False)) as machine:
             following, passed = machine.applied_index + 1, trusted in (None, machine.digest.hex())
-            while entries := self._ask(
-                self._driver.call, partial(self._driver.entries, following, index, ENTRY_BYTES)
-            ):
+            while entries := call_and_wait(raft.call, partial(raft.entries, following, index, ENTRY_BYTES), go_on):
                 for at, term, payload in entries:
                     verdict = self._applier.verdicts.get(at)
                     if at != following or (verdict and verdict.held):
@@ -115,20 +109,11 @@ class SuspectComparison:
                     aborts = aborts_in((each.index, each.payload) for each in verdict.carried) if verdict else None
                     machine.apply(at, term, payload or encode_entry(Entry(machine.time, ())), aborts=aborts)
                     following, passed = at + 1, passed or trusted == machine.digest.hex()
-            content = hash_content(machine.file.connection, self._left)
+            content = hash_content(machine.file.connection, go_on)
             if content.problem or content.at != index or not passed or not machine.file.empty_wal(lambda: False):
                 raise NodeFault(content.problem or "it is not a state of this cluster's log")
         return index, content.digest
 
-    def _ask(self, call: Callable[[Callable[[], object]], object], question: Callable[[], T]) -> T:
-        """Return the answer to a question that must run on the thread behind ``call``."""
-        reply: Latch[tuple[T]] = Latch()
-        call(lambda: reply.set((question(),)))
-        answer = reply.wait(self._left)
-        assert answer is not None
-        return answer[0]
-
-    def _left(self) -> float:
+    def _go_on(self) -> None:
         if self._upkeep.worker.stopping or self._file_health.suspect is None:
             raise Stopped
-        return POLL_SECONDS

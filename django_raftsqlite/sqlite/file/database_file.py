@@ -65,10 +65,7 @@ class DatabaseFile:
         self.note_written_back()
 
     def note_written_back(self) -> None:
-        """Record that a checkpoint wrote to the main file, so that the write is not blamed on another program.
-
-        If the WAL is now fully checkpointed, also call the observer from :meth:`observe_checkpoints`.
-        """
+        """Record that this node's checkpoint wrote to the main file, and tell the observer if it was complete."""
         with suppress(AttributeError, OSError):  # the files are closed once the WAL is merged
             self.watch.note()
         self._report_identity()

@@ -873,7 +873,7 @@ class TestForeignWrites:
         replica.done("INSERT INTO t(a) VALUES (9)")
 
     def test_scratch_and_readers_never_checkpoint(self, make_replica: Make) -> None:
-        """A checkpoint by another connection changes data_version, and looks like a foreign write."""
+        """SQLite's automatic checkpoints would discard a failed fsync."""
         replica = make_replica(TABLE)
         other = open_writer(replica.path, REGISTRARS)
         assert other.pragma("wal_autocheckpoint") == 0
