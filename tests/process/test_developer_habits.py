@@ -76,7 +76,8 @@ def test_a_file_that_is_mounted_without_its_log_is_refused(site: Path) -> None:
 
 def test_commands_work_if_their_output_is_ascii(site: Path) -> None:
     (site / "shop/migrations/0001_größe.py").write_text(MIGRATION)
-    said = sh(site, "export PYTHONIOENCODING=ascii; manage migrate; manage raft keys set k ü; manage raft keys get k")
+    keys = "manage raft keys set n k ü; manage raft keys get n k"
+    said = sh(site, f"export PYTHONIOENCODING=ascii; manage migrate; {keys}")
     assert r"0001_gr\xf6\xdfe... OK" in said and said.endswith("ü")
 
 

@@ -259,8 +259,9 @@ def test_a_node_that_was_killed_and_left_alone_is_sound(new_cluster: NewCluster)
 
 @pytest.mark.timeout(120)
 @PLAIN_SQLITE
+@pytest.mark.parametrize("tool", ["mv", "cp"])
 def test_all_processes_of_a_single_node_see_what_was_edited_and_what_took_the_place_of_its_file(
-    new_cluster: NewCluster,
+    new_cluster: NewCluster, tool: str
 ) -> None:
     """Also when one of them takes over from the host, and had the former file open."""
     (node,) = new_cluster(1)
@@ -274,7 +275,7 @@ def test_all_processes_of_a_single_node_see_what_was_edited_and_what_took_the_pl
     guest.call("create", text="tuesday")
     for process in (node, guest):
         assert process.call("texts") == ["edited", "tuesday"]
-    backup.replace(node.name)
+    subprocess.run([tool, backup, node.name], check=True)
     with pytest.raises(RemoteError, match="Restart this process"):
         node.call("create", text="lost")
     node.kill()

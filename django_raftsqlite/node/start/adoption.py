@@ -11,7 +11,7 @@ import logging
 import shlex
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ...common import files
@@ -22,6 +22,7 @@ from ...raft.member.admission import is_joining
 from ...raft.member.bootstrap import leads_to_all, note_unlogged
 from ...raft.storage.log import LogFault, RaftLog
 from ...sqlite.entry import ItemKind, decode_entry, without_seen
+from ...sqlite.file.copying import NoSpace, duplicate
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
 from ..integrity.note import FileNote
@@ -78,6 +79,8 @@ def set_wal_aside(config: NodeConfig, aside: Path) -> None:
         files.make_folder(aside, config.mode)
         shutil.move(wal, aside)
     Path(f"{config.name}-shm").unlink(missing_ok=True)
+    with suppress(NoSpace, OSError), config.name.open("rb") as file:  # open readers tie the former -shm to the inode
+        duplicate(file.fileno(), config.name, config.mode, lambda: None).replace(config.name.resolve())
     # Readers of the former file now open the new file, which must not be paired with the former -wal.
     if (marker := SuspectMarker(config.folder)).reason is None:
         marker.set(None)
