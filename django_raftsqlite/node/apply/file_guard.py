@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 import apsw
@@ -110,10 +110,9 @@ class FileGuard:
 
     def is_overwritten(self) -> bool:
         """Return whether the main file has other content than it should, or cannot be read."""
-        try:
+        with suppress(apsw.Error, OSError):
             return self._file.watch.find_mismatch() is not None
-        except (AttributeError, OSError):  # the former after the file could not be opened again
-            return True
+        return True
 
     def renew(self) -> bool:
         """Open the files anew if the main file has the right content, and return whether that was done."""

@@ -106,10 +106,9 @@ class SuspectMarker:
         self._reload_if_changed()
         generation = self.generation + (reason is None)
         content = {"reason": reason, "generation": generation, "applied": applied, "time": time.time()}
-        content["digest"] = digest
         if removed:
             content["removed"] = True
-        files.put(self._path, json.dumps(content), durable=True)
+        files.put(self._path, json.dumps(content | {"digest": digest}), durable=True)
         files.sync(self._path.parent)
         self._reload()
 

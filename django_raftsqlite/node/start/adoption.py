@@ -111,10 +111,8 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
         index, term = machine.applied_index, machine.applied_term
         foreign, kept = False, ""
         if replaced:
-            kept = (
-                f". It lacks {_count_writes(log, index, term)} of this node's writes. The former log and any -wal "
-                f"file are kept in {aside}: delete that directory once you are sure"
-            )
+            kept = f". It lacks {_count_writes(log, index, term)} of this node's writes. The former log and any "
+            kept += f"-wal file are kept in {aside}: delete that directory once you are sure"
             index, term = log.last_index, log.term_at(log.last_index) or 0
             foreign = machine.database is not None and machine.database.hex() != last_backed_up(config.folder)
         machine.replacer.adopt(index, term, foreign=foreign)

@@ -10,6 +10,7 @@ import stat
 import weakref
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -76,7 +77,10 @@ class Connection(UnhookedConnection):
     generation: int = 0
     log_time: int | None = None
     classified: dict[str, Any]
-    files: OpenFiles
+
+    @cached_property
+    def files(self) -> OpenFiles:
+        raise apsw.ConnectionClosedError("the database is not open in WAL mode")
 
     def hold_files(self) -> None:
         """Set ``files`` if the database is in WAL mode. Raises apsw.Error."""

@@ -66,7 +66,7 @@ class DatabaseFile:
 
     def note_written_back(self) -> None:
         """Record that this node's checkpoint wrote to the main file, and tell the observer if it was complete."""
-        with suppress(AttributeError, OSError):  # the files are closed once the WAL is merged
+        with suppress(apsw.Error, OSError):  # the files are closed once the WAL is merged
             self.watch.note()
         self._report_identity()
 

@@ -20,7 +20,7 @@ def test_readers_are_sent_to_the_new_file_only_when_the_old_wal_is_gone(tmp_path
     for name in ("db", "db-wal", "db-shm"):
         (tmp_path / name).touch()
     found: list[Path] = []
-    with mock.patch.object(adoption.SuspectMarker, "set", lambda *_: found.extend(tmp_path.iterdir())):
+    with mock.patch.object(adoption.SuspectMarker, "set", lambda *_: found.extend(tmp_path.glob("db*"))):
         adoption.set_wal_aside(config, tmp_path / "aside")
     assert found == [config.name]
 
