@@ -10,7 +10,7 @@ from typing import Any
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import ProgrammingError
-from django.db.models import DurationField, FloatField, Max, Min, Value
+from django.db.models import DurationField, Max, Min, Value
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col, Ref
 from django.db.models.fields.related_lookups import RelatedExact
@@ -23,7 +23,7 @@ from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound
 from .collation.queries import SortingByKeys
-from .containers import field_of, is_array
+from .containers import is_array
 from .expressions import decimals, own_sql, quick_decimals, search, types
 from .expressions.by_value import GroupingByValue
 from .expressions.calls import djangos_field
@@ -84,12 +84,8 @@ class Translating(Narrowing, plain_compiler.WithinLimits):
     def get_converters(self, expressions: Any) -> Any:
         converters = super().get_converters(expressions)
         for place, (_, node) in converters.items():
-            if (
-                type(node) is not Col
-                and isinstance(djangos_field(node), DurationField)
-                and isinstance(field_of(node), FloatField)
-            ):
-                converters[place] = [], node  # date_part() of a duration
+            if isinstance(djangos_field(node), DurationField) and types.type_of(node) == types.FLOAT:
+                converters[place] = [], node  # made from date_part() of a duration
         return converters
 
 

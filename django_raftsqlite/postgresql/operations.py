@@ -13,6 +13,7 @@ from typing import Any
 from django.conf import settings
 from django.db import DataError
 from django.db.backends.base.operations import BaseDatabaseOperations
+from django.db.models import Avg, StdDev, Sum, Variance
 from django.db.models.constants import OnConflict
 from django.db.models.expressions import Col
 from django.utils import timezone
@@ -115,6 +116,11 @@ class DatabaseOperations(ContainerOperations, PlainOperations):
         if kinds == ("uuid", "text"):
             return Rewritten(lhs, as_text), rhs
         return lhs, rhs
+
+    def check_expression_support(self, expression):
+        # Django takes date_part() of a date for a date, and would refuse its sum.
+        if not isinstance(expression, (Sum, Avg, StdDev, Variance)) or types.type_of(expression) != types.FLOAT:
+            super().check_expression_support(expression)
 
     def get_db_converters(self, expression):
         """Return the converters for the type that PostgreSQL would send, whatever type the expression declares."""

@@ -307,7 +307,11 @@ def _has_close_floats(difference: Difference) -> bool:
             left, right = float(left), float(right)  # these return floats, of which Django makes integers
         # A variance subtracts large sums, which magnifies their last digits.
         tolerance = 1e-9 if re.search(r"StdDev\(|Variance\(", difference.tree.code) else 1e-13
-        return type(left) is type(right) is float and math.isclose(left, right, rel_tol=tolerance)
+        # Seconds of opposite signs cancel out, and leave the last digits of their terms.
+        rest = (
+            1e-8 if re.search(r"(Sum|Avg)\(", difference.tree.code) and "part('epoch'" in difference.tree.code else 0
+        )
+        return type(left) is type(right) is float and math.isclose(left, right, rel_tol=tolerance, abs_tol=rest)
 
     return difference.differs_only(close)
 

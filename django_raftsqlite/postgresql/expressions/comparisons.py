@@ -32,12 +32,13 @@ def _operand(node: Any, lhs: Type) -> Any:
 
 
 def _constants_fit(node: Any, found: Type, field: Any) -> bool:
-    """Return whether the constants that a field prepares have the form of a node's values."""
-    declared = types.type_of_field(field).kind
-    if found.kind in MOMENTS:
-        return declared in MOMENTS and (found.kind == "date") == (declared == "date")
-    # Django makes texts of the constants for char_length("name"), and PostgreSQL reads them as numbers.
-    return declared not in {"text", "duration"} or found.kind not in types.NUMBERS or everyday.is_cast(node)
+    """Return whether a field prepares constants in the form of a node's values: only one of the same type does.
+
+    Other constants are literals, which take the node's type as on PostgreSQL, whatever Django has inferred.
+    """
+    kinds = {found.kind, types.type_of_field(field).kind}
+    is_alike = len(kinds) == 1 or kinds <= {*types.NUMBERS} or kinds <= {*MOMENTS[1:]}
+    return is_alike or everyday.is_cast(node)  # SQLite converts what is compared with a cast
 
 
 @translates(lookups.Exact, lookups.In, *_ORDERING)

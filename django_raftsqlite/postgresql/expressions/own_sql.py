@@ -39,6 +39,11 @@ def translation(node: Any, compiler: Any) -> Sql | None:
     return None
 
 
+@translates(models.Value)
+def _constant(node: Any, compiler: Any) -> Sql | None:
+    return compiler.compile(models.Value(node.value)) if types.is_untyped(node) else None
+
+
 def _may_be_number(node: Any) -> bool:
     """Return whether a node's value comes from a project's Func whose type is neither declared nor known."""
     if isinstance(node, models.Func) and writes_own_sql(node):
@@ -49,7 +54,7 @@ def _may_be_number(node: Any) -> bool:
 @translates(lookups.Exact, lookups.In, lookups.Range)
 @translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
 def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
-    """Compare as numbers if a Func of texts gives a number. Django has made texts of the constants."""
+    """Compare as numbers if SQL of an unknown type gives a number, and the constants are texts of digits."""
     if type(node.lhs) is Col or not (node.rhs_is_direct_value() and compiler.query.alias_cols):
         return None
     many = isinstance(node, lookups.In | lookups.Range)
@@ -59,11 +64,14 @@ def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
     )
     if node.bilateral_transforms or (isinstance(node, lookups.Range) and len(texts) < 2):
         return None
-    if not (texts and are_digits and types.type_of(node.lhs) == types.TEXT and _may_be_number(node.lhs)):
+    found = types.type_of(node.lhs)
+    is_raw = found == types.OTHER and type(field_of(node.lhs)) is models.Field
+    if not (texts and are_digits and (is_raw or (found == types.TEXT and _may_be_number(node.lhs)))):
         return None
     numbers = [models.Value(float(each) if "." in each else int(each)) for each in texts]
     as_text, as_number = node.copy(), node.copy()
-    as_text.lhs, as_number.rhs = Rewritten(node.lhs, ordinary), ExpressionList(*numbers) if many else numbers[0]
+    as_text.lhs = Rewritten(node.lhs, ordinary, models.TextField())
+    as_number.rhs = ExpressionList(*numbers) if many else numbers[0]
     template = "iif(typeof({0}) = 'text', {1}, {2})"
     if isinstance(node, lookups.Exact | lookups.In):
         template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this

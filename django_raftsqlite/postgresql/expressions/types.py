@@ -94,7 +94,16 @@ def type_of_field(field: Any) -> Type:
 
 def declared_field(node: Any) -> Any:
     """Return a node's ``output_field``, or None. For a call of an everyday function, return that of its result."""
+    if type(node) is models.Value and is_untyped(node):
+        return calls.djangos_field(models.Value(node.value))
     return _field_of_call(node) if isinstance(node, _MAY_CALL) and writes_own_sql(node) else calls.djangos_field(node)
+
+
+def is_untyped(constant: Any) -> bool:
+    """Return whether a Value only has the field of a raw call beside it. PostgreSQL then sees a plain literal."""
+    field = type(calls.djangos_field(constant))
+    is_number = field is models.DurationField and re.fullmatch(r"[-+.\deE ]+", str(constant.value))
+    return bool(is_number) or (field is models.Field and constant.value is not None)
 
 
 @memoized
