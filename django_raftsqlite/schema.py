@@ -16,7 +16,7 @@ from django.db.models import OrderBy
 from .migrating.advice import advice_for
 from .migrating.declarations import require_fields
 from .migrating.dropping import drop_references, dropping_columns
-from .migrating.foreign_keys import WrittenTables
+from .migrating.foreign_keys import WrittenTables, cascading
 from .migrating.in_place import InPlace
 from .migrating.rebuild import Participant, Rebuild
 from .migrating.sequences import with_sequences
@@ -82,7 +82,8 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         self.connection.connection.keep_turn()
         self._wrappers: list[Any] = [Skipper(self)] if self.skips_foreign_sql else []
         self._wrappers += [partial(each, self) for each in (replacing_kept, with_sequences, dropping_columns)]
-        self._wrappers.append(partial(keeping_watches, self))
+        self._wrappers += [partial(keeping_watches, self), partial(cascading, self)]
+        self._wrappers += [] if self.atomic_migration else [self._checking_first]
         self.connection.execute_wrappers += self._wrappers
         return self
 
@@ -98,10 +99,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
                     stack.callback(self.connection.execute_wrappers.remove, wrapper)
             try:
                 if exc_type is None:
-                    self.run_deferred_sql()
-                    for table in self._deleted_tables:
-                        drop_references(self, table)
-                    self._check()
+                    self._finish()
                     self._update_derived_indexes()
                     update_watches(self, final=True)
             except BaseException as error:
@@ -113,13 +111,25 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         if not self.connection.in_atomic_block:  # within a transaction, the pragma has no effect
             self.connection.enable_constraint_checking()
 
-    def _check(self) -> None:
-        """Raise IntegrityError for a broken foreign key, and OperationalError for a migration that ran twice."""
+    def _checking_first(self, execute: Any, sql: str, *others: Any) -> Any:
+        """Check a migration before Django records it. Without a transaction, a failure would not undo the record."""
+        if sql.startswith('INSERT INTO "django_migrations"') and self.written and not self.written.recorded_migration:
+            self._finish()
+            self.written.names.clear()
+        return execute(sql, *others)
+
+    def _finish(self) -> None:
+        """Run the last statements. Raise IntegrityError for orphans, and OperationalError if this ran twice."""
+        self.run_deferred_sql()
+        for table in self._deleted_tables:
+            drop_references(self, table)
         written = self.written
         if written is None:
             return
         with self.connection.wrap_database_errors:
             tables = written.to_check() if written.driver is self.connection.connection else None
+        if not self.atomic_migration and not written.recorded_migration:
+            tables = None  # an earlier attempt may have left orphans anywhere
         if tables != []:
             self.connection.check_constraints(tables)
         if self.atomic_migration and written.recorded_migration:

@@ -1,15 +1,18 @@
-"""Finds the tables whose foreign keys a migration may have broken, so that only these are checked."""
+"""Does the work of foreign keys, which are off in a migration: their actions, and finding the tables to check."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from itertools import dropwhile, islice
+from traceback import extract_stack
+from typing import Any
 
 from ..dbapi import Connection
 from ..dbapi.errors import borrowed
 from ..sqlite.service_tables import DERIVED, NOT_DERIVED
-from ..sqlite.text import DML, Token, folded, tokens, traits
+from ..sqlite.text import DML, Token, folded, outer_tokens, quoted, tokens, traits
+from .stored import savepoint
 
 _REFERENCES = """
 SELECT child.name, lower(key."table"),
@@ -18,6 +21,19 @@ FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key
 WHERE child.type = 'table' AND child.sql NOT LIKE 'CREATE VIRTUAL%'
 """
 """For each foreign key: its table, the table that it refers to, and whether it needs a unique index there."""
+
+_ACTIONS = """
+SELECT child.name, group_concat(format('"%w"', key."from")),
+    group_concat(format('quote("%w")', parent.name), ' || '','' || '),
+    iif(on_delete = 'CASCADE', NULL, group_concat(ifnull(iif(on_delete = 'SET NULL', NULL, own.dflt_value), 'NULL')))
+FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS key,
+    pragma_table_xinfo(child.name) AS own, pragma_table_xinfo(?1) AS parent
+WHERE child.type = 'table' AND child.sql LIKE '%DELETE%' AND key."table" = ?1 COLLATE NOCASE
+AND on_delete NOT IN ('NO ACTION', 'RESTRICT') AND own.name = key."from"
+AND ifnull(parent.name = key."to" COLLATE NOCASE, parent.pk = key.seq + 1) GROUP BY child.name, key.id
+"""
+"""For each ON DELETE action: the child table, its columns, SQL for a parent's key as literals, and values to set."""
+_KEYS_PER_STATEMENT = 500
 
 _WITH_TRIGGERS = f"SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger' AND {NOT_DERIVED}"
 _BEFORE_TARGET = frozenset({"OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE", "INTO", "FROM"})
@@ -90,6 +106,47 @@ class WrittenTables:
                 self.names |= {_table(head[1:]), _table(head[action + 2 :])}
             elif {"REFERENCES", "DEFAULT"} <= {token.text.upper() for token in tokens(sql)}:
                 self.names.add(_table(head[1:]))
+
+
+def cascading(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) -> Any:
+    """Wrap a migration's statement, so that a DELETE has the ON DELETE actions of the foreign keys.
+
+    Foreign keys cannot simply be on, because the DROP TABLE of a rebuild would then delete all children.
+    """
+    table = _table([*islice(_after("DELETE", sql), 1, _HEAD)]) if traits(sql).verb == "DELETE" else ""
+    actions = table and editor.look_up(_ACTIONS, table)
+    if not actions or not (editor.skips_foreign_sql or "execute_sql" in {each.name for each in extract_stack()}):
+        return execute(sql, *others)  # raw SQL that was written for SQLite may rely on having no actions
+    params, many, context = others
+    places = {token.text.upper(): start for start, token in outer_tokens(sql)}
+    end = min(places.get(word, len(sql)) for word in ("ORDER", "LIMIT", ";"))
+    is_returning, cursor = "RETURNING" in places, context["cursor"].cursor
+    with_keys = f"{sql[:end]}\n{',' if is_returning else 'RETURNING'} {_keys(actions)} {sql[end:]}"
+    with savepoint(editor), editor.connection.wrap_database_errors:
+        editor.connection.connection.keep_turn()
+        rows = [row for each in (params if many else [params]) for row in cursor.execute(with_keys, each)]
+        _act(editor, actions, [row[-len(actions) :] for row in rows])
+    cursor.rowcount, cursor.description = len(rows), (cursor.description or ())[: -len(actions)] or None
+    cursor._rows = (row[: -len(actions)] for row in rows if is_returning)
+    return cursor
+
+
+def _act(editor: Any, actions: list[Any], deleted: list[Any]) -> None:
+    """Run the actions for deleted rows, and then those for their children. A row has one key for each action."""
+    pending = [(actions, deleted)]
+    while pending:
+        actions, deleted = pending.pop()
+        for place, (child, columns, _, values) in enumerate(actions):
+            table, further = quoted(child), [] if values else editor.look_up(_ACTIONS, child)
+            write = f"UPDATE {table} SET ({columns}) = ({values})" if values else f"DELETE FROM {table}"
+            for start in range(0, len(deleted), _KEYS_PER_STATEMENT):
+                keys = ", ".join(f"({row[place]})" for row in deleted[start : start + _KEYS_PER_STATEMENT])
+                returning = f" RETURNING {_keys(further)}" if further else ""
+                pending.append((further, editor.look_up(f"{write} WHERE ({columns}) IN ({keys}){returning}")))
+
+
+def _keys(actions: list[Any]) -> str:
+    return ", ".join(key for _, _, key, _ in actions)
 
 
 def _after(verb: str, sql: str) -> Iterator[Token]:
