@@ -216,7 +216,7 @@ def _try(connection: Any, progress: Callable[[str], object]) -> Outcome:
     if not outcome.failures:
         # The models were loaded for the former database, and an app such as Wagtail's search has others here.
         others = apps.app_configs.keys() - {name.partition(".")[0] for name in outcome.needed}
-        for text, remedy in compare(connection, only_migrated=others):
+        for text, remedy in compare(connection, only_migrated=others, skipped=outcome.needed):
             if remedy:
                 outcome.failures += [text, remedy]
             else:

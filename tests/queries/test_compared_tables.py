@@ -44,10 +44,10 @@ def skipped(*operations: Any, statement: str = "DO $$ BEGIN END $$") -> Any:
     return ops.RunSQL([statement], state_operations=list(operations))
 
 
-def compared(state: ProjectState, operations: list[Any]) -> Comparison:
+def compared(state: ProjectState, operations: list[Any], listed: str = "queries.name") -> Comparison:
     migration = ops.Migration("name", "queries")
     migration.operations = operations
-    return Comparison(connection, state.apps.get_model("queries", "Row"), lambda: History([migration]))
+    return Comparison(connection, state.apps.get_model("queries", "Row"), lambda: History([migration], [listed]))
 
 
 def mend(state: ProjectState, found: Comparison) -> None:
@@ -123,6 +123,9 @@ def test_a_difference_is_named_and_its_sql_mends_it(state: ProjectState, operati
     state = applied(state, *operations)
     found = compared(state, operations)
     assert [told in each for each in found.differences] == [True], found.differences
+    can_lose = bool(re.search("left over|not the one|NOT NULL|refuses|another", told))
+    unlisted = compared(state, operations, listed="queries.other")
+    assert (bool(found.warnings), not unlisted.statements, len(unlisted.differences)) == (can_lose, can_lose, 1)
     mend(state, found)
     after = compared(state, operations)
     assert after.differences == after.notes == []
@@ -155,7 +158,112 @@ def test_what_is_meant_or_only_written_differently_is_no_difference(
 def test_a_constraint_of_which_no_migration_knows_gets_only_a_note(state: ProjectState) -> None:
     sql(BY_HAND)
     found = compared(state, [])
-    assert found.differences == [] and 'DROP INDEX IF EXISTS "Rule"' in found.notes[0]
+    assert found.differences == [] and "constraint Rule" in found.notes[0] and "DROP" not in found.notes[0]
+
+
+DROP = 'DROP INDEX IF EXISTS "Rule"'
+
+
+def anew(_: Any, editor: Any) -> None:
+    editor.execute(DROP)
+    editor.execute('CREATE UNIQUE INDEX "Rule" ON queries_row (lower(code))')
+
+
+def together(apps: Any, editor: Any) -> None:
+    editor.alter_unique_together(apps.get_model("queries", "Row"), [], [("code", "note")])
+
+
+CHECKED = skipped(
+    ops.AddField("Row", "n", models.IntegerField(null=True)),
+    statement="ALTER TABLE queries_row ADD n int CHECK (n > 0)",
+)
+
+
+@pytest.mark.parametrize(
+    "operations", [[ops.RunPython(anew)], [ops.RunPython(together)], [CHECKED, ops.RenameField("Row", "n", "m")]]
+)
+def test_a_rule_that_a_migration_has_made_is_never_advised_away(state: ProjectState, operations: list[Any]) -> None:
+    found = compared(applied(state, *operations), operations)
+    assert found.differences == found.statements == []
+
+
+def test_a_conversion_fails_rather_than_lose_a_value_that_came_after_the_advice(state: ProjectState) -> None:
+    operations = [skipped(note(models.IntegerField(null=True)))]
+    found = compared(state := applied(state, *operations), operations)
+    sql("UPDATE queries_row SET note = '01067'")
+    with pytest.raises(IntegrityError):
+        mend(state, found)
+    assert sql("SELECT DISTINCT note FROM queries_row") == [("01067",)]
+    assert "values would be lost" in compared(state, operations).differences[0]
+
+
+@pytest.mark.parametrize(
+    "key",
+    ["bigserial PRIMARY KEY", "serial, PRIMARY KEY (id)", "bigint PRIMARY KEY", "integer PRIMARY KEY DESC", "serial"],
+)
+def test_a_key_that_gives_no_ids_is_mended_and_its_rows_are_numbered(state: ProjectState, key: str) -> None:
+    sql("DROP TABLE queries_row")
+    sql(f"CREATE TABLE queries_row (note text, code text NOT NULL, log_id int NOT NULL, id {key})")
+    sql("INSERT INTO queries_row (id, code, log_id) VALUES (NULL, 'a', 1), (1, 'b', 1), (NULL, 'c', 1)")
+    mend(state, compared(state, []))
+    assert state.apps.get_model("queries", "Row").objects.create(code="d", log_id=1).pk == 5
+    assert sql("SELECT id, code FROM queries_row ORDER BY id") == [(1, "b"), (2, "a"), (4, "c"), (5, "d")]
+    assert compared(state, []).differences == []
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [ops.AlterField("Row", "id", text(9, primary_key=True, default="x"))],
+        [ops.RemoveField("Row", "id"), ops.AlterField("Row", "code", text(9, primary_key=True))],
+        [ops.AlterField("Row", "id", text(9)), ops.AlterField("Row", "code", text(9, primary_key=True))],
+        [ops.RemoveField("Row", "id"), ops.AddField("Row", "key", models.AutoField(primary_key=True))],
+    ],
+)
+def test_a_changed_primary_key_is_mended(state: ProjectState, changes: list[Any]) -> None:
+    state = applied(state, *(operations := [skipped(*changes)]))
+    mend(state, compared(state, operations))
+    assert compared(state, operations).differences == []
+    assert state.apps.get_model("queries", "Row").objects.create(code="c", log_id=1).pk
+    assert sql("SELECT 0 + id, code FROM queries_row WHERE code < 'c' ORDER BY code") == [(1, "a"), (2, "b")]
+
+
+def test_all_advice_runs_and_each_stored_value_survives_it(databases: Databases) -> None:
+    """Advice may fail only because of rows that break a new rule. It must then run without those."""
+
+    def stored() -> dict[Any, str]:
+        names = [name for (name,) in sql("SELECT name FROM pragma_table_info('random_row')")]
+        rows = ((name, *row) for name in names for row in sql(f"SELECT 0 + id, +{name} FROM random_row"))
+        return {(name, key): str(value).removesuffix(".0") for name, key, value in rows}
+
+    rng, key, with_rows = random.Random(choose_seed()), ("id", models.AutoField(primary_key=True)), 0
+    with as_default(databases.here):
+        for _ in range(randomly.HISTORIES * 4):
+            make, state = randomly.Generator(rng), ProjectState()
+            fields = [(name, make.field()) for name in randomly.NAMES[:4]]
+            migration = ops.Migration("step", "random")
+            migration.operations = [ops.CreateModel("Owner", [key]), ops.CreateModel("Row", [key, *fields])]
+            assert randomly.run(connection, state, migration.operations)
+            state = migration.mutate_state(state)
+            sql("INSERT INTO random_owner VALUES (1), (2), (99)")
+            randomly.refusals(connection, make.rows(state, range(1, 5)), keep=True)
+            retyped = [ops.AlterField("Row", name, make.field()) for name, _ in rng.sample(fields, 2)]
+            retyped += [ops.AlterField("Row", "id", text(9, primary_key=True))] * (rng.random() < 0.2)
+            for step in [*retyped, None, None]:
+                change = step or make.operation(state)
+                if "Now()" not in repr(change):  # no constraint may use the time
+                    change.state_forwards("random", state)
+                    migration.operations.append(skipped(change))
+            history = partial(History, [migration], ["random.step"] * (rng.random() < 0.8))
+            found, before = Comparison(connection, state.apps.get_model("random", "Row"), history), stored()
+            has_run = randomly.run(connection, state, [ops.RunSQL(found.statements)])
+            assert before.items() <= stored().items(), found.statements
+            with_rows += bool(has_run and before and found.warnings)
+            if not has_run:
+                sql("DELETE FROM random_row")
+                mend(state, found)
+            randomly.drop_tables(connection)
+    assert with_rows > randomly.HISTORIES // 5
 
 
 def test_a_mending_rebuild_keeps_the_counter_and_all_that_is_undeclared(state: ProjectState) -> None:
@@ -175,7 +283,7 @@ def test_a_mending_rebuild_keeps_the_counter_and_all_that_is_undeclared(state: P
 
 def test_a_mending_rebuild_refuses_a_table_that_has_got_another_column(state: ProjectState) -> None:
     state = applied(state, skipped(LOOSE))
-    found = compared(state, [])
+    found = compared(state, [skipped(LOOSE)])
     sql("ALTER TABLE queries_row ADD more int")
     with pytest.raises(OperationalError, match="number of result columns"):
         mend(state, found)
@@ -187,7 +295,8 @@ def test_after_random_skipped_operations_the_mended_table_refuses_what_a_migrate
         migration = ops.Migration("step", "random")
         migration.operations = operations
         assert randomly.run(connection, ProjectState(), operations)
-        compare = partial(Comparison, connection, state.apps.get_model("random", "Row"), lambda: History([migration]))
+        history = partial(History, [migration], ["random.step"])
+        compare = partial(Comparison, connection, state.apps.get_model("random", "Row"), history)
         mend(state, found := compare())
         assert compare().differences == [], (found.statements, operations)
         return found.differences + found.notes, randomly.refusals(connection, rows, keep=False)
@@ -248,6 +357,14 @@ def test_the_trial_migrate_and_the_check_print_the_same_mending_migration(tmp_pa
     (remedy,) = {" ".join(re.findall(r"(?s)migrations.RunSQL\(.*?\]\)", said)[0].split()) for _, said in results}
     (tmp_path / "shop/migrations/0004_mend.py").write_text(MIGRATION.format([("shop", "0003_step")], remedy))
     assert "W067" not in manage("migrate")[1] + manage(*checking)[1]
+
+    raw = 'migrations.RunSQL(["DROP TABLE shop_page", "CREATE TABLE shop_page (id bigserial PRIMARY KEY, n int)"])'
+    (newer := tmp_path / "shop/migrations/0005_raw.py").write_text(MIGRATION.format([("shop", "0004_mend")], raw))
+    assert "gives new rows no id" in manage("migrate")[1]
+    newer.unlink()
+    said = manage(*checking)[1]
+    assert "ahead of the code, which lacks the applied shop.0005_raw" in said and "W067" in said
+    assert "RunSQL" not in said
 
 
 def test_a_new_database_is_compared_though_nothing_was_skipped(tmp_path: Path) -> None:

@@ -36,6 +36,11 @@ LEASE_SECONDS = 10.0
 """The lock's lease. If the migrating process is killed, the next one begins after about this long."""
 WAIT_SECONDS = 3600.0
 POLL_SECONDS = 1.0
+_NULLABLE_KEYS = """
+SELECT 1 FROM pragma_table_list AS t, pragma_table_info(t.name) AS c
+WHERE t.type = 'table' AND t.name NOT GLOB '_raftsqlite*' AND NOT c."notnull"
+AND iif(c.pk, c.type NOT LIKE 'integer', c.name = 'id')
+"""
 
 _migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozenset())
 """The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
@@ -137,13 +142,14 @@ class Command(Overridden):
 
     @contextmanager
     def _comparing(self, connection: Any, *, is_new: bool) -> Iterator[None]:
-        """Name the tables that differ from their models, if the block has built the database or skipped SQL."""
+        """Name the tables that differ from their models, after a first build, skipped SQL or a nullable key."""
         before = skipped_in.set(aliases := set[str]())
         try:
             yield
         finally:
             skipped_in.reset(before)
-        for message in of_tables(connection) if is_new or connection.alias in aliases else ():
+        has_null_key = self._held is not None and connection.schema_editor().look_up(_NULLABLE_KEYS)
+        for message in of_tables(connection) if is_new or has_null_key or connection.alias in aliases else ():
             if not message.is_silenced():
                 self.stderr.write(f"({message.id}) {message.msg}\n{message.hint or ''}", self.style.WARNING)
 

@@ -12,6 +12,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
 from ...common.interruptions import raise_if_interruption
+from ..skipping import listed
 from .history import History
 from .tables import Comparison
 
@@ -23,25 +24,39 @@ class Report(NamedTuple):
     remedy: str | None = None
 
 
-def compare(connection: Any, *, only_migrated: Collection[str] = ()) -> list[Report]:
+def compare(connection: Any, *, only_migrated: Collection[str] = (), skipped: Collection[str] = ()) -> list[Report]:
     """Return the reports on a database's tables.
 
     The apps ``only_migrated`` count as their migrations describe them. So do all, while a migration is unapplied.
+    The migrations ``skipped`` count as listed in the settings.
     """
-    return [*_Database(connection).reports(only_migrated)]
+    return [*_Database(connection, {*skipped, *listed(connection)}).reports(only_migrated)]
+
+
+def _remedy(found: Comparison) -> str:
+    if not found.statements:
+        return "Find out whether the table or the model is right. Take a backup before a migration changes the table."
+    advice = "To mend the table, put this into a new migration, which PostgreSQL must not run:"
+    statements = (f"  {each!r}," for each in found.statements)
+    return "\n  ".join([*dict.fromkeys(found.warnings), advice, "migrations.RunSQL([", *statements, "])"])
 
 
 class _Database:
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, connection: Any, skipped: Collection[str]) -> None:
         executor = MigrationExecutor(connection)
         self._connection, self._loader = connection, executor.loader
         plan = executor.migration_plan(self._loader.graph.leaf_nodes(), clean_start=True)
         self._applied = [each for each, _ in plan if (each.app_label, each.name) in self._loader.applied_migrations]
         self._is_behind = len(self._applied) < len(plan)
-        self._history = cache(lambda: History(self._applied))
+        self._history = cache(lambda: History(self._applied, skipped))
+        on_disk, labels = self._loader.disk_migrations, self._loader.migrated_apps
+        known = {*on_disk, *(tuple(key) for each in on_disk.values() for key in each.replaces)}
+        self._newer = sorted(".".join(key) for key in {*self._loader.applied_migrations} - known if key[0] in labels)
 
     def reports(self, only_migrated: Collection[str]) -> Iterator[Report]:
         """Yield the reports in the order of the models."""
+        if self._newer:
+            yield Report(f"The database is ahead of the code, which lacks the applied {', '.join(self._newer)}.")
         present, tables = self._models(apps), self._connection.introspection.table_names()
         for table, model in (self._migrated if self._is_behind else present).items():
             if model._meta.app_label in self._loader.unmigrated_apps:
@@ -57,8 +72,10 @@ class _Database:
     def _of_model(self, model: Any, only_migrated: Collection[str]) -> Iterator[Report]:
         table, app = model._meta.db_table, model._meta.app_label
         found, first = Comparison(self._connection, model, self._history), ""
-        if self._is_behind:
-            first = "First run migrate, and compare again. "
+        if self._newer:
+            first = "The database is ahead of the code. Leave the table, and compare with the newer code."
+        elif self._is_behind:
+            first = "First run migrate, and compare again."
         elif (found.differences or found.notes) and app in self._loader.migrated_apps:
             known = self._migrated.get(table)
             migrated = Comparison(self._connection, known, self._history) if known else None
@@ -67,14 +84,10 @@ class _Database:
                     return
                 found = migrated
             elif migrated is None or not set(found.differences) <= set(migrated.differences):
-                first = "The migrations do not describe this model, so first run makemigrations and migrate. "
+                first = "The migrations do not describe this model, so first run makemigrations and migrate."
         if found.differences:
-            statements = "".join(f"\n    {each!r}," for each in found.statements)
-            yield Report(
-                "\n  ".join([f"The table {table} differs from its model {model._meta.label}:", *found.differences]),
-                f"{first}To mend the table, put this into a new migration, which PostgreSQL must not run:\n"
-                f"  migrations.RunSQL([{statements}\n  ])",
-            )
+            lines = [f"The table {table} differs from its model {model._meta.label}:", *found.differences]
+            yield Report("\n  ".join(lines), first or _remedy(found))
         yield from (Report(f"{table}: {note}") for note in found.notes)
 
     @cached_property

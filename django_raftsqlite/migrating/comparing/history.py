@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import Any
 
-from django.db.migrations import RemoveConstraint
+from django.db.migrations import AddField, AlterUniqueTogether, RemoveConstraint
+from django.db.migrations.operations.fields import FieldOperation
 
 from ...sqlite.text import folded
 from .rules import Rule, words_of
@@ -23,13 +24,18 @@ class History:
     """The last word of the migrations' own SQL and state operations on each name, in lower case.
 
     ``dropped`` has the names that were meant to go, and ``created`` the SQL that was meant to create the others.
+    ``skipped`` names the migrations in which SQL is skipped.
     """
 
-    def __init__(self, migrations: Iterable[Any]) -> None:
+    def __init__(self, migrations: Iterable[Any], skipped: Collection[str]) -> None:
         self.dropped: set[str] = set()
         self.created: dict[str, str] = {}
+        self.skipped = skipped
+        self.causes: dict[str | tuple[str, str], str] = {}
+        """The migration that last meant to change a name, or a model's field or ``unique_together``."""
         self._texts: list[str] = []
         for migration in migrations:
+            self._migration = migration
             self._read(migration.operations)
 
     def has_written(self, rule: Rule) -> bool:
@@ -45,18 +51,29 @@ class History:
                 self._note(operation.name, is_dropped=True)
             elif name := getattr(getattr(operation, "constraint", getattr(operation, "index", None)), "name", None):
                 self._note(name, self.created.get(folded(name), "") if only_state else None)
-            for sql in _strings([getattr(operation, "sql", None), getattr(operation, "code", None)]):
+            elif only_state and isinstance(operation, AlterUniqueTogether):
+                self._note_change(operation.name, "unique_together")
+            elif only_state and isinstance(operation, FieldOperation) and not isinstance(operation, AddField):
+                self._note_change(operation.model_name, operation.name)
+            code = [*_strings(getattr(operation, "code", None))]
+            for sql in _strings([getattr(operation, "sql", None), code]):
                 if re.search(r"(?i)\b(?:index|table)\b", sql):
-                    self._read_sql(_spaced(f"{sql}\n;"))
+                    self._read_sql(_spaced(f"{sql}\n;"), code)
 
-    def _read_sql(self, text: str) -> None:
+    def _note_change(self, model: str, name: str) -> None:
+        self.causes[f"{self._migration.app_label}.{model.lower()}", folded(name)] = str(self._migration)
+
+    def _read_sql(self, text: str, code: list[str]) -> None:
         self._texts.append(text)
+        # A function may create again what it drops, and its texts do not show in which order they run.
+        is_final = not re.search(r"(?i)\b(?:create|add)\b", " ".join(code))
         for drops, listed in _NAMED.findall(text):
             for name in listed.split(" , "):
-                self._note(name.split()[-1], None if drops else text, is_dropped=bool(drops))
+                self._note(name.split()[-1], None if drops else text, is_dropped=bool(drops) and is_final)
 
     def _note(self, name: str, sql: str | None = None, *, is_dropped: bool = False) -> None:
         name = folded(name)
+        self.causes[name] = str(self._migration)
         self.dropped.discard(name)
         self.created.pop(name, None)
         if is_dropped:
