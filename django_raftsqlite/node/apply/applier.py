@@ -47,7 +47,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 COUNT_INTERVAL_SECONDS = 0.5
 RETRY_TIMEOUT_SECONDS = 5.0
-CHECK_INTERVAL_SECONDS = 1.0
+CHECK_INTERVAL_SECONDS = 0.5
 """The idle time after which the database file is checked for writes by other programs."""
 INTERRUPT_INTERVAL_SECONDS = 0.1
 CLOSE_TIMEOUT_SECONDS = 20.0
