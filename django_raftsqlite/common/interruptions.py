@@ -121,7 +121,8 @@ def _interruption_in(error: BaseException, foreign: bool = False) -> BaseExcepti
     for each in _chain(error):
         if not isinstance(each, Exception | GeneratorExit):
             return each
-        if any(_is_handler(frame) for frame, _ in walk_tb(each.__traceback__)):
+        frames = [frame for frame, _ in walk_tb(each.__traceback__)]
+        if any(map(_is_handler, frames, [*frames[:1], *frames])):
             return each
     if isinstance(error, InternalTimeoutError) or getattr(error, "errno", None):  # the system's errors have a number
         return None
@@ -142,7 +143,7 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
             yield from _chain(earlier)
 
 
-def _is_handler(frame: FrameType) -> bool:
+def _is_handler(frame: FrameType, caller: FrameType) -> bool:
     """Return whether a frame was called as Python calls a signal handler: with the frame that it interrupts."""
     code = frame.f_code
     has_rest = bool(code.co_flags & inspect.CO_VARARGS)
@@ -153,6 +154,8 @@ def _is_handler(frame: FrameType) -> bool:
         value = variables.get(name)
         if any(each is frame.f_back for each in (value[-1:] if type(value) is tuple else [value])):
             return True
+    if caller.f_code.co_name.startswith("user-defined-"):  # APSW has called it as a SQL function
+        return False
     # The handler may have deleted or reassigned its arguments.
     return any(getattr(signal.getsignal(each), "__code__", None) is code for each in range(1, signal.NSIG))
 
