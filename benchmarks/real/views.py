@@ -6,13 +6,14 @@ from django.contrib import admin
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Sum
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.test import RequestFactory
 from django.urls import path
 from django.utils import timezone
 from oscar.apps.basket.models import Basket
 from oscar.apps.catalogue.models import Product
 from oscar.apps.checkout.calculators import OrderTotalCalculator
+from oscar.apps.order.models import Order
 from oscar.apps.order.utils import OrderCreator
 from oscar.apps.partner.models import StockRecord
 from oscar.apps.partner.strategy import Default
@@ -71,7 +72,9 @@ def _place_order(request: HttpRequest, products: list[int]) -> HttpResponse:
     filled = _new_basket(request, products)
     charge = Free().calculate(filled)
     total = OrderTotalCalculator().calculate(filled, charge)
-    OrderCreator().place_order(filled, total, Free(), charge, user=request.user)
+    OrderCreator().place_order(
+        filled, total, Free(), charge, user=request.user, guest_email=request.GET.get("token", "")
+    )
     filled.submit()
     return HttpResponse("ok")
 
@@ -107,9 +110,14 @@ def audit(_request: HttpRequest) -> HttpResponse:
     return HttpResponse(sum((each.num_allocated or 0) != each.ordered for each in records))
 
 
+def tokens(_request: HttpRequest) -> HttpResponse:
+    """List the token with which each order was placed."""
+    return JsonResponse(list(Order.objects.values_list("guest_email", flat=True)), safe=False)
+
+
 handler500 = site_views.handler500
 urlpatterns = [
-    *(path(name, globals()[name]) for name in (*VIEWS, "sale", "audit")),
+    *(path(name, globals()[name]) for name in (*VIEWS, "sale", "audit", "tokens")),
     *site_views.urlpatterns,
     path("admin/", admin.site.urls),
 ]

@@ -23,9 +23,15 @@ def totals(_request: HttpRequest) -> HttpResponse:
     return JsonResponse([held["sum"], sum(held["counts"]), node.status()["applied_index"]], safe=False)
 
 
+def role(_request: HttpRequest) -> HttpResponse:
+    """Return this node's role."""
+    connection.ensure_connection()
+    return JsonResponse(connection.connection.node.status()["role"], safe=False)
+
+
 def handler500(_request: HttpRequest) -> HttpResponse:
     """Name the exception."""
     return HttpResponse(type(sys.exception()).__name__, status=500)
 
 
-urlpatterns = [path("enter/<name>", enter), path("totals", totals)]
+urlpatterns = [path("enter/<name>", enter), path("totals", totals), path("role", role)]

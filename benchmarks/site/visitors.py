@@ -41,9 +41,9 @@ class RequestFailed(Exception):
     """The shop has answered with another status than 200."""
 
 
-def get(server: str, view: str) -> bytes:
+def get(server: str, view: str, cookie: str = "") -> bytes:
     """Return the whole response, with its headers."""
-    return asyncio.run(asyncio.wait_for(_get(server, view, ""), TIMEOUT_SECONDS))
+    return asyncio.run(asyncio.wait_for(_get(server, view, cookie), TIMEOUT_SECONDS))
 
 
 def log_in(server: str) -> list[str]:

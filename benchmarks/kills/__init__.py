@@ -1,0 +1,1 @@
+"""Real orders while processes are killed."""
