@@ -23,6 +23,7 @@ from .gateway.connections import (
     fenced,
     has_read,
     in_test_transaction,
+    is_writing,
     keep_until_end,
     lease_claim,
     take_kept,
@@ -206,8 +207,7 @@ class lock:
         """Raise if the lock could deadlock with this thread's transaction. Return a TestCase's claim, if any."""
         gateway(self.using)
         connection = connections[self.using]
-        claim = lease_claim(connection)
-        if claim is not None and not in_test_transaction(connection):
+        if is_writing(connection) and not in_test_transaction(connection):
             raise TransactionManagementError(
                 f"lock({self.name!r}) within a transaction that has written: the holder may be waiting for this "
                 "transaction. Take the lock first: with lock(...) as held, held.atomic():"
@@ -219,7 +219,7 @@ class lock:
                 RuntimeWarning,
                 stacklevel=3,
             )
-        return claim
+        return lease_claim(connection)
 
     def _prepare(self) -> tuple[locks.Held | None, bytes | None, Any]:
         """Return the lock if this thread's transaction has kept it, the claim, and the transaction's connection."""

@@ -7,6 +7,7 @@ may answer, and nothing needs to be summed. When another process takes over the 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -92,6 +93,11 @@ def _counter(name: str, text: str, key: str | None = None) -> Figure:
 
 def _histogram(name: str, text: str, key: str) -> Figure:
     return Figure(HistogramMetricFamily, name, text, lambda seen: [((), seen.figures["histograms"][key])])
+
+
+def _row_lock_waiters(sample: Sample) -> Values:
+    waits = sample.status["row_waits"] if sample.status["role"] == "leader" else []
+    return sorted(Counter({wait["waiter"]: (wait["table"],) for wait in waits}.values()).items())
 
 
 def _info(seen: Sample) -> Values:
@@ -239,6 +245,13 @@ FIGURES: tuple[Figure, ...] = (
         "Writes and transactions that are waiting for their turn on this node; on the leader, also those of other "
         "nodes.",
         lambda s: s["waiting"],
+    ),
+    Figure(
+        GaugeMetricFamily,
+        "row_lock_waiters",
+        "Transactions of the whole cluster that wait for a row lock in a table. Only the leader reports them.",
+        _row_lock_waiters,
+        ("table",),
     ),
     # Log and apply
     _histogram("batch_transactions", "Transactions in one log entry, as this node applied them.", "batch"),

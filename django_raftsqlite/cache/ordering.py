@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ..consistency import used_databases
 from ..exceptions import Error
 from ..gateway import Gateway, Position, uptime
-from ..gateway.connections import lease_claim, snapshot
+from ..gateway.connections import is_writing, snapshot
 from .outage import Outage
 from .statements import CLEAR_ALL_PASSING, MARK, RAISE_MARK, REPLACE_MARK, Asked
 from .store import Store
@@ -88,8 +88,8 @@ class Marks:
         """Record a miss. ``transactions`` are the caller's connections with an open transaction."""
         snapshots = {each.alias: found for each in transactions if (found := snapshot(each)) is not None}
         if not snapshots:
-            # Under the write lease, reads see the newest state anyway, and must not wait.
-            if not self._store.alone and not any(map(lease_claim, transactions)):
+            # In a transaction that writes, reads see the newest state anyway, and must not wait.
+            if not self._store.alone and not any(map(is_writing, transactions)):
                 _missed.set(_missed.get() | {self})
             return Miss(self._stale_reads, ())
         confirmed = self._confirm()

@@ -18,7 +18,7 @@ from django.db import DataError, Error, connections
 from .. import exceptions
 from ..consistency import user_session
 from ..gateway import Result
-from ..gateway.connections import in_own_transaction, lease_claim
+from ..gateway.connections import in_own_transaction, is_writing
 from .options import alias_of, read_options, session_keys
 from .ordering import Miss
 from .owed import Key
@@ -426,14 +426,14 @@ class StandardCache(BaseCache):
         return type(key) is str and key.startswith(self._own_sessions)
 
     def _lease_holders(self) -> list[Any]:
-        """Return the caller's connections that hold a write lease, and so must not wait for a cache write.
+        """Return the caller's connections that hold a write lease or row locks, and must not wait for a cache write.
 
         A TestCase's transaction counts only on the cache's own database, because it delays no other writer.
         """
         return [
             each
             for each in open_transactions()
-            if lease_claim(each) is not None and (in_own_transaction(each) or each.alias == self._alias)
+            if is_writing(each) and (in_own_transaction(each) or each.alias == self._alias)
             if process_cache(self._alias).store.folder is not None
         ]
 

@@ -101,3 +101,5 @@ CHANGE_FEED_SINCE = 9
 """Tables may be watched. The change feed's triggers and table take no part in row locks and footprints."""
 ENCRYPTED_ARCHIVE_SINCE = 9
 """Segments of the archive may be encrypted. A leader of an older release would delete such a segment as damaged."""
+LOCK_MANAGER_SINCE = 9
+"""The leader manages row locks and ids in memory. The log may hold write sets, refusals and revocations of locks."""

@@ -8,9 +8,8 @@
 - ``transaction.py``: a transaction from BEGIN to COMMIT, with a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
 - ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
-- ``published_locks.py``: the row locks of a transaction that has stepped aside.
 - ``read_committed.py``: transactions whose statements each see the newest state.
-- ``settling/``: makes a pause so cheap that even a busy read committed transaction can step aside.
+- ``locking/``: a transaction's row locks and write set.
 - ``pinning.py``: rewrites an INSERT so that a rebase returns the same ids.
 - ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
 - ``capabilities.py``: refuses writes that another member would compute differently.

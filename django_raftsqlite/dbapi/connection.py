@@ -9,7 +9,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ..common.clock import monotonic
 from ..exceptions import NotSupportedError, OperationalError, ProgrammingError
 from ..node.api import Node
 from ..sqlite import forking
@@ -118,7 +117,6 @@ class Connection:
     def commit(self) -> None:
         """Commit the open transaction, if there is one."""
         self.check()
-        self._readers.called = monotonic()
         with self.lock:
             self._executor.commit()
 

@@ -4,71 +4,44 @@ from __future__ import annotations
 
 import os
 import threading
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import Any
 
 import apsw
 
 from ..common.clock import monotonic
-from ..common.protocols import LOCK_SEGMENTS_SINCE
-from ..exceptions import CommitOutcomeUnknown, Error, HostLost, TransactionConflict
-from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Moved, Node, RowLocked, StepsAside, Urgency, WriteSession
-from ..sqlite.entry import Parameters, Result, RowLock, Statement, result_digest
+from ..exceptions import CommitOutcomeUnknown, Error, HostLost
+from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, StepsAside, Urgency, WriteSession
+from ..node.lock_messages import ANY_TABLE, Action, Owner, Reply
+from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import (
-    COUNT_PUBLISHED,
-    Held,
-    Holder,
-    Segments,
-    for_record,
-    grouped,
-    publication,
-    published_keys,
-)
-from ..sqlite.tables import read_protocol
-from ..sqlite.text import shortened
-from .freshness import expire_barriers
-from .pinning import Pins, reservation
-from .published_locks import PublishedLocks, locks_of
+from ..sqlite.lock_modes import EVERYTHING, SHARED
+from ..sqlite.replay.write_sets import reservation
+from ..sqlite.text import shortened, traits
+from ..sqlite.trial.locking import RECORD_ALL_ROWS
+from .locking.owner import RowLocked, RowLocks, still_locked
+from .locking.statements import NEWEST, LockingStatement
+from .locking.upgrade import begin_without_old_locks
+from .locking.write_set import TOO_LARGE
+from .pinning import Pins
 from .reading import Readers
 from .script import Step
 from .transaction import State, Transaction
-from .waiting.deadline import RETRY_SECONDS, Deadline
-from .waiting.gaps import Gaps
+from .waiting.deadline import Deadline
 from .waiting.local_reads import LocalReads
-from .waiting.rows import WAITS_WITHOUT_PARENTS, WORK_UNIT, RowWait, still_locked
 
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, and so does not learn whether it still has the turn."""
-TOO_LARGE = "its statements or rows exceed 64 MiB"
-PRIORITY_RETURNS = 10
-"""How often a transaction with row locks gets the turn before newcomers. Without a limit, jobs would starve those."""
+WORK_UNIT = 100
+"""The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
+JOB_WORK = 1000
+"""The work from which a transaction counts as large."""
 _STATEMENT_WORK = 10
-
-
-@dataclass(slots=True)
-class Pause:
-    """All that the end of a turn needs, computed while the transaction can still keep the turn.
-
-    - ``pins`` has the ids to reserve.
-    - ``doubt`` is the reason, if any, why the transaction should rather keep the turn.
-    - ``held`` and ``segments`` go into the record of row locks.
-    - ``checks`` run on the state without the transaction, and the script then expects their results.
-    - ``rewrite`` changes the script after all that has succeeded.
-    """
-
-    pins: Pins
-    held: Held
-    segments: Segments = field(default_factory=dict)
-    doubt: str = ""
-    checks: Sequence[Step] = ()
-    rewrite: Callable[[], object] = lambda: None
 
 
 class CooperativeTransaction(Transaction):
@@ -80,10 +53,10 @@ class CooperativeTransaction(Transaction):
 
     The next statement rebases the transaction, which must then return the same ids for its new rows. So a turn ends
     with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
-    their ids. The same COMMIT publishes the row locks that the transaction holds or awaits.
+    their ids.
 
-    If its policy ``locks_rows``, other writers then wait for its rows. Safety does not rest on the locks: a rebase
-    checks that they are still published, and that each write changes the same rows in the same way.
+    If other transactions have row locks, each statement's footprint is compared with them. If the policy
+    ``locks_rows``, the transaction reports its own locks before it steps aside, so that other writers wait for them.
 
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
     has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an exclusive mode
@@ -98,6 +71,7 @@ class CooperativeTransaction(Transaction):
         readers: Readers,
         deadline: Deadline,
         *,
+        has_lock_manager: Callable[[], bool],
         patient: bool = True,
         must_stay: Callable[[], bool] = lambda: False,
         **options: Any,
@@ -110,103 +84,159 @@ class CooperativeTransaction(Transaction):
         self._allowance = self._allowance._replace(pause=pause or inf, patience=patience)
         self._patient = patient
         self._must_stay = must_stay
-        self._thread = "", ""
-        self._gaps = Gaps({}, "", "", is_measured=False)
+        self._has_lock_manager = has_lock_manager
         self._local_reads = LocalReads(node.readers)
         self._answered = -inf  # when the host last answered a statement, if local reads may follow
         self._was_awaited = False  # by that answer
-        self._has_read_locally = False  # since the last call to the host
-        self._first_turn = -inf  # on the clock of _own_seconds
-        self._locks = PublishedLocks(node, self._id)
-        self._work = 0
-        self._row_wait = RowWait(node, self._id)  # of the current statement
-        self._priority_returns = PRIORITY_RETURNS + 1
-        self._has_segments = False  # whether the cluster's protocol has segments, as last read
+        self._read_locally_at = -inf  # if the host has not been called since
+        self._thread = "", 0  # the one that last ran a statement
+        self._work = self._pending_work = 0  # of the finished statements, and of the one that asks for locks
+        self._own_locks: RowLocks | None = None
+        self._parents: dict[RowLock, None] = {}
+        self._checks_locks = self._awaits_all_locks = False  # in the present session
 
     @property
     def _steps_aside_soon(self) -> bool:
         return self.policy.steps_aside >= StepsAside.SOON
 
-    def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
-        if self.session is None:
-            began = monotonic()
-            try:
-                super().write(pragmas, **options)
-            finally:
-                self._waited += monotonic() - began
-            self._first_turn = self._own_seconds
-
-    @property
-    def _own_seconds(self) -> float:
-        """The time since BEGIN, without the waits for other writers."""
-        return monotonic() - self._began - self._waited
-
-    def commit(self) -> None:
-        self._begin_statement()
-        self._gaps.conclude(self._own_seconds - self._first_turn)
-        super().commit()
-
-    def _begin_statement(self) -> None:
-        self._gaps.end(self._readers.called)
-        if self._row_wait.count:
-            self._row_wait = RowWait(self._node, self._id)
-
     def _author(self) -> Author:
         watcher = self._node.watcher
         watcher.watch(self._id, self._step_aside_if_idle, at_once=self._steps_aside_soon)
-        is_patient_newcomer = self.seen is None and self._queued is not None and self._allowance.patience > 0
-        author = super()._author()
-        author = author._replace(
-            watcher=watcher.id,
-            takes_locks=self.policy.locks_rows,
-            exclusive=self.policy.exclusive and self._patient,
-            locks_parents=self._latest == "COMMIT" and self._row_wait.count >= WAITS_WITHOUT_PARENTS,
-            has_priority=self._locks.is_claimed and self._priority_returns > 0,
-            has_waited_for_row=self._row_wait.count > 0,
-            is_brief=is_patient_newcomer and (self._gaps.is_brief or self._allowance.autocommit),
-        )
-        self._thread = author.thread, f"{threading.get_ident():016x}"
-        return author
+        return super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows)
 
     def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
-        if self._steps_aside_soon and self.seen is None:
-            self._gaps = Gaps(self._node.watcher.brief, self._caller, self._reason)
-            self._allowance = self._allowance._replace(pause=max(FIRST_PAUSE_SECONDS, self._gaps.tolerated))
-        return super()._request_turn(timeout, nowait=nowait)
+        begin = partial(super()._request_turn, timeout, nowait=nowait)
+        if self._has_lock_manager():
+            session = begin()
+        else:
+            session = begin_without_old_locks(self._node, begin, self._describe(self._id), self.deadline.for_rows())
+        self._checks_locks = session.meets_locks or self.policy.locks_rows
+        try:
+            if self._checks_locks or self._own_locks is not None:
+                self._begin_locking(session)
+        except BaseException:
+            session.rollback()
+            raise
+        return session
+
+    def _begin_locking(self, session: WriteSession) -> None:
+        lost = self._locks.lost
+        if not self.has_write_set and lost is not None and lost.reply is Reply.LOST:
+            self._release_locks()  # the rebase compares all results, and takes the locks again
+        self._note_thread()
+        self._locks.drop_unreported()
+        self._locks.begin_lease(session, is_new=self.policy.locks_rows and not self._locks)
+        is_exclusive = self.policy.exclusive and self._patient
+        self._awaits_all_locks = is_exclusive and bool(self._locks.contended and self._locks.missing([EVERYTHING]))
 
     def _saw_the_newest(self) -> bool:
         # After a step aside, the session's base belongs to the reservation of ids, not to the script.
-        return self.state is not State.STEPPED_ASIDE and not self._locks.is_claimed and super()._saw_the_newest()
+        has_locks = self._own_locks is not None and self._locks.are_granted
+        return self.state is not State.STEPPED_ASIDE and not has_locks and super()._saw_the_newest()
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
         if self.state is State.STEPPED_ASIDE:
             raise LeaseLost("the transaction has stepped aside")
-        release = self._locks.claim_change(keep=False)
-        session.commit(statements, timeout=self._timeout, fences=self._fences, row_claim=release)
-        self._locks.close(released=True)
+        if self._own_locks is None:
+            session.commit(statements, timeout=self._timeout, fences=self._fences)
+            return
+        self._locks.acquire(self._parents)
+        try:
+            session.commit(statements, timeout=self._timeout, fences=self._fences, access=self._locks.access())
+        except Conflict:
+            self._release_locks()
+            raise
+        self._locks.committed()
 
     def _leave(self, *, undo: bool) -> None:
         self._node.watcher.forget(self._id)
         try:
             super()._leave(undo=undo)
         finally:
-            self._locks.close(released=False)
+            if self._own_locks is not None:
+                self._own_locks.release()
 
-    # ---- statements and their locks
+    # ---- row locks
 
-    def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
-        self._begin_statement()
-        if options["writes"]:
+    @property
+    def _locks(self) -> RowLocks:
+        if self._own_locks is None:
+            self._own_locks = RowLocks(self._node, self._id, self.deadline, self._describe, self._interrupt)
+        return self._own_locks
+
+    def _release_locks(self) -> None:
+        """Release all locks. Later ones get another owner."""
+        self._locks.release()
+        self._own_locks = None
+
+    def _interrupt(self) -> None:
+        self._node.views.interrupt(self)
+
+    def _note_thread(self) -> None:
+        if threading.get_ident() != self._thread[1]:
+            self._thread = threading.current_thread().name, threading.get_ident()
+
+    def _describe(self, name: str) -> Owner:
+        age, work = monotonic() - self._began, (self._work + self._pending_work) // WORK_UNIT
+        return Owner(name, os.getpid(), *self._thread, age, work, shortened(self._latest), self._lineage or b"")
+
+    def _add_work(self, rows: int) -> None:
+        self._work, self._pending_work = self._work + _STATEMENT_WORK + rows, 0
+
+    def leader_epoch(self) -> tuple[int, bytes | None]:
+        """Return the leader's term and the lineage, for a comparison with those of :meth:`given_ids`."""
+        return self._locks.confirm().term, self._lineage
+
+    def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
+        if not self._checks_locks:
+            return session.repeat(statements)
+        if self._awaits_all_locks:
+            raise RowLocked([EVERYTHING], "another transaction")
+        return [self._run_with_locks(session, statement) for statement in statements]
+
+    def _run_with_locks(self, session: WriteSession, statement: Statement) -> Result | StatementError:
+        run = LockingStatement(statement, self._locks, frees=False)
+        while True:
+            run.run(partial(self._dry_run, session))
+            if run.lock(NEWEST):
+                references = run.footprint.references if run.footprint else ()
+                self._parents |= {RowLock(table, key, SHARED): None for *_, table, key in references if key}
+                return run.outcome
+
+    def _dry_run(self, session: WriteSession, statement: Statement, *, all_rows: bool = False) -> Result:
+        """Run a statement on scratch. A large one locks single rows if it may meet others' locks."""
+        tables = [""] if all_rows else self._locks.contended
+        if not tables or not traits(statement.sql).dml:
+            return session.execute(statement)
+        *_, outcome = session.repeat([Statement(RECORD_ALL_ROWS, tables, 0, 0), statement])
+        if isinstance(outcome, StatementError):
+            raise outcome
+        return outcome
+
+    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        if monotonic() >= self.deadline.for_rows():
+            raise still_locked(blocked.by)
+        keeps_rows = self.policy.locks_rows or self._latest == "COMMIT"
+        with suppress(LeaseLost, HostLost):
+            session.step_aside()
+            self._end_turn(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
+        session.rollback()
+        self._locks.end_lease()
+        self._locks.drop_unreported()
+        if not keeps_rows:
+            self._locks.reduce(0, blocked.locks)
+        drains = self.policy.exclusive or not self.policy.locks_rows
+        self._locks.acquire(blocked.locks, Action.DRAIN if drains else Action.WAIT)
+
+    # ---- statements
+
+    def execute(self, sql: str, parameters: Parameters, *, writes: bool, **options: Any) -> Result:
+        if writes:
             self._local_reads.note_write(sql)
-        self._answered, self._has_read_locally = -inf, False
-        try:
-            result = super().execute(sql, parameters, **options)
-            self._answered, self._was_awaited = monotonic(), result.awaited
-            return result
-        finally:
-            if self._row_wait.count:
-                self._release_unneeded()
-            self._gaps.begin()
+        self._answered = self._read_locally_at = -inf
+        result = super().execute(sql, parameters, writes=writes, **options)
+        self._answered, self._was_awaited = monotonic(), result.awaited
+        return result
 
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
         if self.session is None or self.state is not State.HAS_TURN:
@@ -215,100 +245,51 @@ class CooperativeTransaction(Transaction):
         unseen = min(self._allowance_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
-        self._gaps.end(self._readers.called)
         statement = Statement(sql, parameters, *self._moment())
         if (result := self._local_reads.read(statement, self.session.base)) is not None:
-            self._latest, self._has_read_locally = sql, True
+            self._latest, self._read_locally_at = sql, monotonic()
             self._record_read(statement, result)
-            self._gaps.begin()
         return result
-
-    def rollback_to(self, name: str) -> None:
-        super().rollback_to(name)
-        if self._locks.truncate(self._savepoints[-1].mark):
-            self._release_unneeded()
-
-    def _release_unneeded(self) -> None:
-        """Publish the locks anew if others may be waiting for one that the transaction no longer needs."""
-        if self.policy.locks_rows and self._locks.exceed(self._net):
-            self.step_aside(Urgency.IF_SAFE)
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         if isinstance(outcome, StatementError) and self.policy.locks_rows:
             self._script.add(step)  # scratch has undone the whole statement, even with OR FAIL
-            return
-        if isinstance(outcome, Result) and outcome.footprint is not None:
-            step.footprint = outcome.footprint
-            self._add_work(max(len(step.footprint.locks), outcome.rowcount))
-        super()._record_write(step, outcome)
-        if step.footprint.locks:
-            self._script.note_locks()
-
-    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
-        super()._record_read(statement, outcome)
-        if isinstance(outcome, Result) and outcome.footprint is not None:
-            if outcome.footprint.locks and not (self._locks.record and self._locks.record.is_admitted):
-                self._script.note_locks()
-            self._add_work(len(outcome.footprint.locks))
-            self._net.append(Step(statement, sent=False, footprint=outcome.footprint))
-
-    def _add_work(self, rows: int) -> None:
-        if self.policy.locks_rows:
-            self._work += _STATEMENT_WORK + rows
-
-    def _must_compare_reads(self) -> bool:
-        """Return whether a rebase onto another state must compare the results of the reads."""
-        return True
-
-    def _check_script(self, session: WriteSession) -> None:
-        if not self.policy.locks_rows:
-            super()._check_script(session)
-            return
-        try:
-            self._script.check(session, reads=session.base != self._script_base and self._must_compare_reads())
-        except RowLocked as blocked:
-            raise _conflict(f"one of its rows is now locked by {blocked.by}") from None
-        except TransactionConflict as conflict:
-            if self._script.failed == COUNT_PUBLISHED:
-                raise _conflict("its row locks expired while its process was stalled or cut off") from conflict
-            raise
+        else:
+            super()._record_write(step, outcome)
 
     # ---- a pause
 
     def _step_aside_if_idle(self) -> None:
         self._answered = -inf  # the next statement shows the host that the transaction is busy
-        if self._readers.lock.acquire(blocking=False):
+        if self._mutex.acquire(blocking=False):
             try:
-                if not self._has_read_locally or self._gaps.present >= min(self._allowance.pause, UNSEEN_SECONDS):
+                if monotonic() - self._read_locally_at >= min(self._allowance.pause, UNSEEN_SECONDS):
                     self.step_aside()
             finally:
-                self._readers.lock.release()
+                self._mutex.release()
 
     def step_aside(self, at_least: Urgency = Urgency.NONE) -> None:
         """Release the turn if the host wants that.
 
         Errors are suppressed here. If one has harmed the transaction, the rebase at the next statement fails.
         """
-        with self._readers.lock:
+        with self._mutex:
             session = self.session
             if session is not None and self.state is State.HAS_TURN:
                 with suppress(Error, LeaseLost, apsw.Error):
+                    self.deadline.restart()
                     self._step_aside(session, max(session.step_aside(), at_least))
 
     def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
         if urgency is Urgency.NONE:
             session.allow(self._allowance_for_host())
             return
-        why = "" if urgency is Urgency.NOW else self._why_not_repeatable()
-        if not why:
-            pause = self._plan_pause(session, ())
-            why = "" if urgency is Urgency.NOW else pause.doubt
-        if not why:
-            if not (pause.held or pause.segments) or self._locks.claim():
-                self._end_turn(session, pause)
-            else:
-                session.allow(self._allowance_for_host())  # the host asks again
-            return
+        if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
+            pins = self._pins(session, locked=self.policy.locks_rows)
+            if pins.complete or urgency is Urgency.NOW:
+                self._end_turn(session, pins, keeps_rows=self.policy.locks_rows and self._has_lock_manager())
+                return
+            why = "the ids of its rows cannot be reserved"
         self._stays_because = why
         if self._steps_aside_soon or self.policy.locks_rows:
             self.lock()
@@ -321,125 +302,46 @@ class CooperativeTransaction(Transaction):
             return "it has changed the schema"
         if not self._script.repeatable:
             return f"{TOO_LARGE}, or it has used a table or function of one connection"
+        if self.policy.locks_rows and not self._has_lock_manager():
+            return "a member still runs an older release"
         return "it runs in a test case" if self._must_stay() else ""
 
-    def _plan_pause(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
-        """Prepare the end of the turn. ``granted`` holds the locks of a statement that must wait for another."""
-        if self.policy.locks_rows:
-            return self._plan_locks(session, granted)
+    def _pins(self, session: WriteSession, *, locked: bool) -> Pins:
         # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
-        pins = self.new_rows.pins() if session.base == self._script_base else Pins()
-        return Pause(pins, grouped(granted), doubt="" if pins.complete else "the ids of its rows cannot be reserved")
+        return self.new_rows.pins(locked=locked) if session.base == self._script_base else Pins()
 
-    def _plan_locks(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:  # noqa: ARG002
-        locks = locks_of(self._net)
-        pause = Pause(self.new_rows.pins(locked=True), grouped([*locks, *granted]))
-        if locks:
-            pause.rewrite = lambda: self._script.add(self._publication_check({}))
-        return pause
-
-    def _publication_check(self, segments: Segments) -> Step:
-        keys, count = published_keys(self._id, segments)
-        return Step(Statement(COUNT_PUBLISHED, (keys,), *self._moment(), result_digest(0, Result(rows=[(count,)]))))
-
-    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        if not self._row_wait.count:
-            self._add_work(len(blocked.granted))
-        self._row_wait.count += 1
-        if monotonic() >= (deadline := self.deadline.for_rows()):
-            raise still_locked(blocked.by)
-        with suppress(LeaseLost, HostLost):
-            session.step_aside()
-            pause = self._plan_pause(session, blocked.granted)
-            if not self._locks.claim():
-                session.rollback()
-            elif self._end_turn(session, pause, self._row_wait.request(blocked)):
-                self._row_wait.wait(blocked, deadline, drains=self.policy.exclusive or not self.policy.locks_rows)
-                expire_barriers()
-                return
-        time.sleep(RETRY_SECONDS)
-
-    def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
-        """Reserve the ids, publish the row locks, and release the turn. Return whether all that has succeeded."""
+    def _end_turn(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
+        """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the turn."""
         self._ended_session = session
-        self._priority_returns -= 1
         if self._steps_aside_soon:
-            longest = max(MAX_PAUSE_SECONDS, self._gaps.tolerated)
-            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, longest))
+            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
-            writes = [each for table, highest in pause.pins.highest().items() for each in reservation(table, highest)]
-            holder = self._holder(session, pause, wanted) if self._locks.is_claimed else None
-            if holder is not None:
-                writes += publication(self._id, holder, self._locks.record)
-            # A transaction that takes locks forgets its reads next, so even an empty COMMIT must confirm their base.
-            if (writes or self.policy.locks_rows) and not self._commit_instead(session, pause.checks, writes):
-                return False
+            if keeps_rows:
+                with suppress(RowLocked):  # the rebase waits for that row
+                    self._locks.flush()
+            writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
+            if writes and self._commit_instead(session, writes):
+                pins.rewrite()
         finally:
             session.rollback()
-        pause.pins.rewrite()
-        pause.rewrite()
-        self._locks.published(holder, pause.held, self._net)
-        return True
 
-    def _holder(self, session: WriteSession, pause: Pause, wanted: RowLock | None) -> Holder:
-        is_new = self._may_use_segments()
-        held, segments = for_record(pause.held, pause.segments if is_new else None)
-        return Holder(
-            held,
-            wanted,
-            session.base.version if wanted is None else self._row_wait.place(wanted, session.base.version),
-            self._node.config.address,
-            os.getpid(),
-            *self._thread,
-            time.time() - (monotonic() - self._began),
-            shortened(self._latest),
-            self._work // WORK_UNIT if is_new else 0,
-            segments,
-        )
-
-    def _may_use_segments(self) -> bool:
-        if not self._has_segments:
-            self._has_segments = read_protocol(self._readers.idle().connection) >= LOCK_SEGMENTS_SINCE
-        return self._has_segments
-
-    def _commit_instead(
-        self, session: WriteSession, checks: Sequence[Step], writes: Sequence[tuple[str, Parameters]]
-    ) -> bool:
+    def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
         """Undo the transaction on scratch, and commit ``writes`` on the same base. Return whether that is certain."""
-        # The writes expect no result, since the records that they replace may expire without a change of the base.
         statements = [Statement(*each, *self._moment()) for each in writes]
-        claim = self._locks.claim_change(keep=True)
-
-        def commit() -> None:
-            outcomes = session.repeat([*(check.statement for check in checks), *statements])
-            for outcome in outcomes:
-                if isinstance(outcome, StatementError):
-                    raise outcome
-            for check, outcome in zip(checks, outcomes, strict=False):
-                assert isinstance(outcome, Result)
-                check.statement = check.statement._replace(expect=result_digest(0, outcome))
-            session.commit(statements, timeout=self._timeout, row_claim=claim)
-
-        try:
-            return self._on_same_base(session, commit)
-        except (StatementError, CommitOutcomeUnknown):  # the application's own COMMIT was not sent
-            return False
-
-    def _on_same_base(self, session: WriteSession, action: Callable[[], object]) -> bool:
-        """Undo the transaction on scratch, and call ``action``. Return False if the session's base has changed."""
+        access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         base, deadline = session.base, monotonic() + self._timeout
         while True:
             try:
                 session.resume()
                 if session.base != base:
-                    return False  # Another transaction may have used the same ids or rows.
-                action()
+                    return False  # Another transaction may have used the same ids.
+                if any(isinstance(outcome, StatementError) for outcome in session.repeat(statements)):
+                    return False
+                session.commit(statements, timeout=self._timeout, access=access)
             except Moved:
                 if monotonic() >= deadline:
                     return False
+            except (StatementError, CommitOutcomeUnknown):  # the application's own COMMIT was not sent
+                return False
             else:
                 return True
-
-
-def _conflict(why: str) -> TransactionConflict:
-    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")

@@ -7,7 +7,6 @@ from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
-from ..common.clock import monotonic
 from ..exceptions import ProgrammingError
 from ..sqlite.text import statements
 from .types import Description, plan
@@ -58,7 +57,6 @@ class Cursor:
         connection = self.connection
         if connection.unusable is not None or self._closed:
             self._refuse()
-        connection._readers.called = monotonic()
         with connection.lock:
             self._reset()
             answer = connection.run_chunked(sql, parameters) if self._chunked else connection.run(sql, parameters)
@@ -92,7 +90,6 @@ class Cursor:
         connection = self.connection
         if connection.unusable is not None or self._closed:
             self._refuse()
-        connection._readers.called = monotonic()
         with connection.lock:
             self._reset()
             self.rowcount = connection.run_many(sql, parameters)

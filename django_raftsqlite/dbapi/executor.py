@@ -14,7 +14,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import interruptible, on_interruption, raise_if_interruption
 from ..common.priority import ReadThrottle
-from ..common.protocols import COUNTS_SINCE, ROW_LOCKS_SINCE
+from ..common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE
 from ..exceptions import (
     CommitOutcomeUnknown,
     Error,
@@ -25,11 +25,11 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
 )
-from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node, SlowRead, Urgency
+from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node
+from ..node.lock_messages import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
-from ..sqlite.replay.row_locks import may_be_blocked
 from ..sqlite.sql import pragmas
 from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
 from ..sqlite.sql.direct_writes import Schema
@@ -76,7 +76,7 @@ class Executor:
     ) -> None:
         self.read_committed = self.relaxes_immediate = False
         self._patient = patient
-        self._has_row_locks = False
+        self._protocol = 0
         self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
         self._awaited: Base | None = None
         self.timeout = timeout
@@ -166,7 +166,7 @@ class Executor:
         transaction = self.transaction
         if transaction is not None:
             transaction.deadline.restart()
-            if transaction.lost is not None and classified.kind is not Kind.ROLLBACK:
+            if classified.kind is not Kind.ROLLBACK:
                 transaction.check()
             if classified.kind is Kind.READ:
                 return self._read_in(transaction, sql, parameters, classified)
@@ -178,6 +178,9 @@ class Executor:
         """Run a read on this node's newest state, without a transaction's snapshot."""
         self._read_throttle.give_way()
         self._freshen()
+        return self._select(reader, sql, parameters, classified)
+
+    def _select(self, reader: Reader, sql: str, parameters: Any, classified: Classified) -> Answer:
         if reader.open or not self._readers.serves(reader):
             reader = self._readers.idle()
         if classified.counting:
@@ -231,6 +234,8 @@ class Executor:
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         needs_turn = classified.for_update or transaction.policy.reads_take_turn
+        if (needs_turn or transaction.has_write_set) and transaction.runs_side_by_side:
+            return self._read_side_by_side(transaction, sql, parameters, classified)
         if transaction.session is not None or needs_turn:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.policy.locks_rows:
@@ -250,14 +255,10 @@ class Executor:
         return self._read_snapshot(transaction, sql, parameters, classified)
 
     def _read_in_session(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        needs_turn = classified.for_update or transaction.policy.reads_take_turn
-        plain = classified.keyword == "SELECT" and not (needs_turn or self._readers.current().private)
         if self._reads is not None:
             self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
         if answer := self._read_locally(transaction, sql, parameters, classified):
             return answer
-        if plain and isinstance(transaction, ReadCommittedTransaction) and transaction.may_move(sql):
-            return self._read_movable(transaction, sql, parameters, classified)
         if self._is_long_read(transaction) and (answer := self._read_long(transaction, sql, parameters, classified)):
             return answer
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
@@ -286,21 +287,21 @@ class Executor:
 
         return read_from_file(transaction, self._node, self._readers, select)
 
-    def _read_movable(
-        self, transaction: ReadCommittedTransaction, sql: str, parameters: Any, classified: Classified
+    def _read_side_by_side(
+        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer:
-        """Run a SELECT on scratch, or on a reader if it keeps writers waiting or the turn has already ended."""
-        if not (transaction.reads_aside or self._is_long_read(transaction)):
-            with suppress(SlowRead):
-                return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False, movable=True))
-        adapted = self._adapted(sql, parameters)
-        if transaction.can_read_on(self._readers.idle().connection, sql, adapted):
-            transaction.step_aside(Urgency.IF_SAFE)
-            if transaction.reads_aside:
-                answer = self._read_alone(self._readers.current(), sql, parameters, classified)
-                self._readers.drain()  # No snapshot may stay open while the transaction writes.
-                if transaction.still_has_locks(self._readers.idle().connection):
-                    return answer
+        """Run a read of a transaction with a write set: on an ordinary reader, unless it needs that or locks."""
+        assert isinstance(transaction, ReadCommittedTransaction)
+        reader, transaction.has_read = self._readers.current(), True
+        is_plain = classified.keyword == "SELECT" and not (
+            classified.for_update or transaction.policy.reads_take_turn
+        )
+        if is_plain and not reader.private:
+            self._freshen()
+            if transaction.is_unaffected(sql):
+                return self._select(self._readers.current(), sql, parameters, classified)
+        self.functions.check_locked_read(sql)
+        transaction.write(self._pragmas, reason=sql)
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
 
     def _read_snapshot(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
@@ -397,7 +398,7 @@ class Executor:
         self._end_deferral()
         deadline = self._new_deadline()
         until = deadline.for_turn()
-        near_locks = self.read_committed and self._is_near_locks(sql)
+        near_locks = False
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
@@ -406,11 +407,12 @@ class Executor:
                     result = self._try(sql, parameters, classified, pragmas, deadline)
                 elif near_locks:
                     timed = self._with_log_time(sql, classified, deadline)
-                    result = self._try(timed, parameters, classified, pragmas, deadline)
+                    # A view would undo the rows that OR FAIL keeps.
+                    on_view = self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
+                    mode = Mode.READ_COMMITTED if on_view else Mode.DEFERRED
+                    result = self._try(timed, parameters, classified, pragmas, deadline, mode=mode)
                 else:
-                    result = self._send(
-                        sql, parameters, classified, pragmas, deadline, definitions=schema.definitions
-                    )
+                    result = self._send(sql, parameters, classified, pragmas, deadline, schema=schema)
             except NeedsTrial:
                 near_locks = True
                 continue
@@ -425,14 +427,6 @@ class Executor:
             if classified.keyword in DEFINING:
                 self._readers.forget_schema()
             return self._written(result, classified, None if result.lastrowid is None else Inserted(result.lastrowid))
-
-    def _is_near_locks(self, sql: str) -> bool:
-        """Return whether a direct write would probably be refused because of row locks, and waste a log entry."""
-        with suppress(apsw.Error):
-            connection = self._readers.idle().connection
-            holders = self._node.row_claims.read(connection)
-            return bool(holders) and may_be_blocked(connection, holders, sql)
-        return False
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
         """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
@@ -451,12 +445,11 @@ class Executor:
         pragmas: dict[str, int],
         deadline: Deadline,
         *,
-        definitions: int | None,
+        schema: Schema,
     ) -> Result:
         """Send a write straight to the log, without a trial on scratch, and return the result.
 
-        ``definitions`` is the schema version for which the write was judged safe to send this way. Raise LeaseLost if
-        the schema has changed since.
+        Raise LeaseLost if the ``schema`` has changed since the write was judged safe to send this way.
         """
         try:
             bound = bind(self._readers.current(), sql, parameters)
@@ -467,7 +460,13 @@ class Executor:
         statement = Statement(sql, bound, *moment(), counts=self._counts(classified, writes=True))
         solo = classified.solo or not pragmas.get("foreign_keys", 1)
         submit = partial(
-            self._node.submit, statement, pragmas, solo=solo, definitions=definitions, fences=self.fences
+            self._node.submit,
+            statement,
+            pragmas,
+            solo=solo,
+            definitions=schema.definitions,
+            fences=self.fences,
+            access=Access(schema.table_locks(sql)),
         )
         began = monotonic()
         try:
@@ -488,15 +487,22 @@ class Executor:
             warn_if_others_waited(self._node, sql, caller())
 
     def _try(
-        self, sql: str, parameters: Any, classified: Classified, pragmas: dict[str, int], deadline: Deadline
+        self,
+        sql: str,
+        parameters: Any,
+        classified: Classified,
+        pragmas: dict[str, int],
+        deadline: Deadline,
+        *,
+        mode: Mode = Mode.DEFERRED,
     ) -> Result:
-        """Run a write on scratch first, and commit the write only afterwards.
+        """Run a write on scratch or on a view first, and commit the write only afterwards.
 
         A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
         if the caller should run the write again.
         """
         allowance = Allowance(self.timeout, deadline.limits.statement, autocommit=True)
-        transaction = self.transaction = self._new(Mode.DEFERRED, deadline, allowance=allowance)
+        transaction = self.transaction = self._new(mode, deadline, allowance=allowance)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:
@@ -543,7 +549,7 @@ class Executor:
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
             if transaction.policy.reads_take_turn:
                 transaction.write(self._pragmas, reason=sql)
-            if transaction.session is not None or transaction.in_savepoint:
+            if transaction.is_writing or transaction.in_savepoint:
                 raise NotSupportedError(
                     "Temporary and attached tables exist on this connection only; they cannot be written in a"
                     " transaction that has written to the database, or within a savepoint."
@@ -582,7 +588,7 @@ class Executor:
         if transaction is not None:
             if name == "foreign_keys":
                 return Answer()  # A no-op in a transaction: https://sqlite.org/pragma.html#pragma_foreign_keys
-            if transaction.session is not None:
+            if transaction.is_writing:
                 self._execute_in(transaction, f"PRAGMA {name} = {on}", None, classified, writes=True, undone=False)
         if deferring and transaction is not None:
             transaction.defer_foreign_keys = bool(on)
@@ -612,19 +618,23 @@ class Executor:
             return Mode.IMMEDIATE
         if not self.read_committed:
             return Mode.CONCURRENT if word == "CONCURRENT" else Mode.DEFERRED
-        if not self._has_row_locks:
-            self._has_row_locks = read_protocol(self._readers.idle().connection) >= ROW_LOCKS_SINCE
-        if not self._has_row_locks:
-            return Mode.IMMEDIATE
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
     def _new(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
         policy = POLICIES[mode]
         kind = CooperativeTransaction if policy.checks_reads else ReadCommittedTransaction
+        options |= {} if policy.checks_reads else {"freshen": partial(self._freshen, locks=True)}
         options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        transaction = kind(self._node, self._readers, deadline, policy=policy, **options)
+        transaction = kind(
+            self._node, self._readers, deadline, policy=policy, has_lock_manager=self._has_lock_manager, **options
+        )
         on_interruption(transaction.rollback)  # the caller never learns of a transaction that its statement began
         return transaction
+
+    def _has_lock_manager(self) -> bool:
+        if self._protocol < LOCK_MANAGER_SINCE:
+            self._protocol = read_protocol(self._readers.current().connection)
+        return self._protocol >= LOCK_MANAGER_SINCE
 
     def _end_deferral(self) -> None:
         """Switch ``defer_foreign_keys`` off, as SQLite does after the next statement outside a transaction."""
@@ -677,7 +687,6 @@ class Executor:
         *,
         writes: bool,
         undone: bool = True,
-        movable: bool = False,
     ) -> Result:
         adapted = self._adapted(sql, parameters)
         counts = self._counts(classified, writes=writes)
@@ -690,7 +699,6 @@ class Executor:
                 counts=counts,
                 skip_locked=classified.skip_locked,
                 nowait=classified.nowait,
-                movable=movable,
             )
         except Exception as error:
             if classified.dml:
@@ -727,7 +735,8 @@ class Executor:
                 return bound
         return adapt_all(parameters) or None
 
-    def _freshen(self) -> None:
+    def _freshen(self, *, locks: bool = False) -> None:
+        """Wait for the read level. A statement that ``locks`` or writes must find every acknowledged row."""
         freshness = LOCAL if self._reads is None else self._reads()
         is_current = freshness.level == "current"
         if self._seen is not None and (is_current or self._seen is not self._awaited):
@@ -737,7 +746,7 @@ class Executor:
             elif is_current:
                 freshness = freshness._replace(level="leader")  # no member's visible index covers what scratch showed
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
-        if takes_locks and freshness.level not in {"request", "current"}:
+        if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)

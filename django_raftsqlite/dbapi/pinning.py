@@ -10,7 +10,7 @@ from functools import lru_cache
 from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
-from ..sqlite.entry import NewIds, Parameters, Result, Statement
+from ..sqlite.entry import NewIds, Result, Statement
 from ..sqlite.text import MAX_CACHED_LENGTH, Token, folded, located_tokens, quoted, tokens
 from .script import Step
 
@@ -95,29 +95,24 @@ class NewRows:
                     if (place := _place(unseen, number)) < len(unseen) and unseen[place].step.ids[-1].first <= number:
                         unseen[place].seen = True
 
-    def pins(self, *, locked: bool = False, settles: bool = False) -> Pins:
+    def pins(self, *, locked: bool = False) -> Pins:
         """Return the INSERTs whose ids must be reserved before other writers pass.
 
         If the new rows are ``locked``, all ids stay as they are. Where they cannot be reserved, the table's counter
-        is left alone, so that the next INSERT of another writer gets a locked id and waits. If the transaction
-        ``settles``, the pinned form in a step's footprint will replace its SQL.
+        is left alone, so that the next INSERT of another writer gets a locked id and waits.
         """
         inserts, unpinned = [], set()
         parse = lru_cache(maxsize=16)(_parse)  # an import repeats a few texts, which may be too long to keep
         self._pending = [rows for rows in self._pending if not (rows.reserved or rows.needs_no_pin)]
         for rows in self._pending:
             step, ids = rows.step, rows.step.ids[-1]
-            sql = None
-            if settles and (step.footprint.quick or step.footprint.pinned):
-                sql = step.statement.sql if ids.reservable and _is_surely_automatic(step, parse) else None
-            elif not (locked or rows.known):
+            if not (locked or rows.known):
                 continue
-            else:
-                try:
-                    sql = pin(step.statement, ids, parse)
-                except CannotPin:
-                    unpinned.add(ids.table)
-                    continue
+            try:
+                sql = pin(step.statement, ids, parse)
+            except CannotPin:
+                unpinned.add(ids.table)
+                continue
             rows.needs_no_pin = sql is None
             inserts += [(rows, sql)] if sql else []
         return Pins([each for each in inserts if each[0].step.ids[-1].table not in unpinned], locked or not unpinned)
@@ -128,7 +123,7 @@ class NewRows:
             ids: rows.reserved and ids is rows.step.ids[-1]
             for place, rows in enumerate(self._all)
             if rows.known or place < self._mentioned.get(rows.step.ids[-1].table, 0)
-            if rows.reserved or _is_automatic(rows.step)
+            if rows.reserved or has_automatic_ids(rows.step.statement, rows.step.ids[-1]) is not False
             for ids in rows.step.ids
         }
 
@@ -148,26 +143,19 @@ def _words(sql: str) -> frozenset[str]:
     return frozenset(folded(token.name) for token in tokens(sql))
 
 
-def _is_automatic(step: Step) -> bool:
-    try:
-        return pin(step.statement, step.ids[-1]) is not None
-    except CannotPin:
-        return True
-
-
-def _is_surely_automatic(step: Step, parse: _Parse) -> bool:
-    """Return whether SQLite has certainly chosen the ids of an INSERT.
+def has_automatic_ids(statement: Statement, ids: NewIds) -> bool | None:
+    """Return whether SQLite has chosen the ids of an INSERT, or None if that is not certain.
 
     Explicit ids must not be reserved: another writer would get the next one, which the transaction may name later.
     """
-    sql, ids = step.statement.sql, step.ids[-1]
+    sql = statement.sql
     columns = _columns(sql) if len(sql) <= MAX_CACHED_LENGTH else _columns.__wrapped__(sql)
     if columns is not None and columns.isdisjoint((folded(ids.column), *_ROWID_NAMES)):
         return True
     try:
-        return pin(step.statement, ids, parse) is not None
+        return pin(statement, ids, _parse_recent) is not None
     except CannotPin:
-        return False
+        return None
 
 
 @lru_cache(maxsize=256)
@@ -212,22 +200,6 @@ def pin(statement: Statement, ids: NewIds, parse: _Parse | None = None) -> str |
         edits = [(columns[0].start, 0, f"{quoted(ids.column)}, ")]
         edits += [(row[0].start, 0, f"{each}, ") for each, row in enumerate(rows, ids.first)]
     return _edited(statement.sql, edits)
-
-
-def reservation(table: str, highest: int) -> list[tuple[str, Parameters]]:
-    """Return the statements that raise a table's AUTOINCREMENT counter to ``highest``.
-
-    Two statements are needed because ``sqlite_sequence`` has no key, and initially no row for the table.
-    """
-    named = "name = ?1 COLLATE NOCASE"
-    absent = f"type = 'table' AND {named} AND NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE {named})"
-    return [
-        (f"UPDATE sqlite_sequence SET seq = max(seq, ?2) WHERE {named}", (table, highest)),
-        (
-            f"INSERT INTO sqlite_sequence (name, seq) SELECT name, ?2 FROM sqlite_schema WHERE {absent}",
-            (table, highest),
-        ),
-    ]
 
 
 def _text(value: _Value) -> str:
@@ -285,3 +257,7 @@ def _parse(sql: str, key: frozenset[str]) -> list[list[_Value]]:
     ):
         raise CannotPin
     return lists[:count]
+
+
+_parse_recent = lru_cache(maxsize=2)(_parse)
+"""The same with a small cache. An import repeats a few texts, which may be too long to keep many of."""

@@ -2,307 +2,599 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain, pairwise
+from itertools import pairwise
 from typing import Any
 
 import apsw
 
 from ..common.clock import monotonic
-from ..common.interruptions import raise_if_interruption
-from ..exceptions import Error
-from ..node.api import MAX_PAUSE_SECONDS, Author, LeaseLost, Urgency, WriteSession
-from ..sqlite.entry import Parameters, Result, RowLock, Statement
+from ..common.interruptions import is_interruption
+from ..exceptions import HostLost, LeaseTimeout, OperationalError, TransactionConflict, Unavailable
+from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, NeedsTrial, Urgency, WriteSession
+from ..node.lock_messages import MAX_LOCKS
+from ..sqlite.entry import Footprint, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
-from ..sqlite.replay import row_locks
-from ..sqlite.replay.row_locks import WHOLE, Held, Segment, Segments
-from ..sqlite.sql.selects import is_unaffected
+from ..sqlite.lock_modes import LOCKED
 from ..sqlite.tables import read_base
-from ..sqlite.text import QUERIES, folded, traits
-from ..sqlite.trial.settled import RECORD_ALL_ROWS
-from . import script
-from .cooperative import TOO_LARGE, CooperativeTransaction, Pause
-from .published_locks import locks_of
-from .script import Script, Step
-from .settling import parts
-from .settling.frozen_locks import PartSegments
-from .settling.pace import Pace
-from .settling.parts import SettledPart
-from .transaction import State, savepoint_statement
-from .waiting.gaps import REQUEST_SECONDS
-from .waiting.rows import JOB_WORK
+from ..sqlite.text import traits
+from ..sqlite.trial.touched_rows import LargeWrite
+from ..sqlite.trial.views import CommittedState, NoView, View
+from .cooperative import JOB_WORK, CooperativeTransaction
+from .counting import Inserted
+from .errors import borrowed, from_reader, from_statement
+from .locking import write_set
+from .locking.owner import RowLocked, rolled_back
+from .locking.pace import Pace
+from .locking.statements import LockingStatement
+from .locking.write_set import Write, WriteSet
+from .pinning import has_automatic_ids
+from .transaction import not_in_time, savepoint_statement
+from .waiting.deadline import wait_for_turn
+from .waiting.warning import caller
 
-CROWD = 8
-"""The number of waiters from which a transaction does not at once free an awaited row that it no longer needs."""
+_NO_ROWS = Footprint(doubt="it has changed more than rows")
 
-_SOURCE = re.compile(r'(?:from|join)\s+"?(\w+)')
+
+class _NeedsLease(Exception):
+    """A statement cannot be part of a write set that is replayed on private views."""
 
 
 class ReadCommittedTransaction(CooperativeTransaction):
-    """A concurrent transaction that locks its rows, and whose statements each see the newest state.
+    """A transaction that holds nothing but its row locks, and whose statements each see the newest state.
 
-    When the transaction steps aside, it replaces the script: plain reads are dropped, and the rest is settled
-    (``settling/``). Locking reads become checks of their rows, and writes name their rows and values.
+    Each statement runs on a private view, on which the write set is replayed if others have committed. COMMIT sends
+    the write set. The transaction *escalates* to the write lease and scratch if it cannot pin a write, outgrows its
+    view, or is so long that its replays take much of its time. It yields the lease when it idles or must wait.
 
-    A return is then cheap, so the transaction also steps aside between two statements, if it is sure to return.
+    Until its first write, it is just its base class. So it stays if it keeps the lease from that write on: after
+    ``keep_turn()``, in a test case, and while the cluster has no lock manager.
 
-    If a turn is lost instead, its reads are compared only if they may have relied on something that was lost with it:
-    a lock that was not published, or another transaction's COMMIT that was still under way.
-
-    A plain SELECT of tables that the transaction has not changed needs no turn, once the locks are published.
+    The watcher's thread may yield the lease while a SELECT runs on a reader. So the write set has its own mutex.
     """
 
-    _reads_are_exposed = False  # whether the loss of this turn would take away what a read may have relied on
-    _changed: frozenset[str] | None = frozenset()  # the tables written in any turn, or None if they are unknown
-    _pinned_session: WriteSession | None = None  # the session whose turn ended with the locks published
-    _records_all_rows = False  # whether even large statements lock their rows one by one
-    _is_large = False  # whether a pause has frozen parts
-    _paused_busy_after: float | None = None  # its own seconds when it last stepped aside between two statements
-    _owes_release = False  # whether the published locks may include some that are no longer needed
-    _settled_size = 0  # the size of the script after the last pause
-
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(self, *arguments: Any, freshen: Callable[[], object], **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self._freshen = freshen
+        self._has_write_set = False
+        self._write_set = WriteSet()
         self._pace = Pace()
-
-    def may_move(self, sql: str) -> bool:
-        """Return whether a SELECT could probably leave scratch, judging quickly by its text."""
-        if self._changed is None or not self._steps_aside_soon or self._why_not_repeatable():
-            return False
-        return self._changed.isdisjoint(_SOURCE.findall(folded(sql)))
+        self._view: View | None = None
+        self._content = object()  # the name by which a view with the whole write set is found
+        self._has_no_view = self._may_violate = False
+        self._given: dict[NewIds, object] = {}
+        # What has run on scratch since the locks were last reported
+        self._is_replayed = self._is_unreported = False
+        self._applied = 0
 
     @property
-    def reads_aside(self) -> bool:
-        """Whether the transaction has stepped aside, and this node's file has all that it saw of others."""
-        return self.session is self._pinned_session
+    def has_write_set(self) -> bool:
+        return self._has_write_set
 
-    def can_read_on(self, reader: apsw.Connection, sql: str, parameters: Parameters) -> bool:
-        """Return whether, by SQLite's own account, a SELECT reads nothing that the transaction has changed."""
-        try:
-            return self._changed is not None and is_unaffected(reader, sql, parameters, self._changed)
-        except Exception as error:
-            raise_if_interruption(error)
-            return False  # scratch reports the statement's error
+    @property
+    def has_written(self) -> bool:
+        return any(write.changes_rows for write in self._write_set.writes) or super().has_written
 
-    def still_has_locks(self, reader: apsw.Connection) -> bool:
-        """Return whether the published locks have neither expired nor been lost in a restore."""
-        if read_base(reader).lineage != self._lineage:
-            return False
-        check = self._locks.check
-        return check is None or check.same(Result(rows=reader.execute(*check.statement[:2]).fetchall()))
+    def given_ids(self) -> Mapping[NewIds, object]:
+        return self._given or super().given_ids()
 
-    # ---- stepping aside between statements
-
-    def execute(self, sql: str, parameters: Parameters, **options: Any) -> Result:
-        if self._is_due() and traits(sql).verb not in {"RELEASE", "ROLLBACK"}:  # a COMMIT may follow these
-            self._pause_if_certain()
-        result = super().execute(sql, parameters, **options)
-        self._pace.answered(awaited=result.awaited)
-        return result
-
-    def commit(self) -> None:
-        # A pause merges the writes, which shortens the COMMIT. And writers then need not wait for both.
-        is_long = len(self._net) >= parts.FREEZE_AT or (self._is_large and self._pace.is_awaited)
-        if is_long and self.has_written and not self._is_abridged():
-            self._pause_if_certain()
-        super().commit()
-
-    def _is_due(self) -> bool:
-        if self._pace.is_due and self._own_seconds - self._first_turn >= self._gaps.expected_seconds:
-            return True
-        # A script that outgrew its limit could never be settled.
-        must_settle = self._owes_release or self._script.size > (script.LIMIT + self._settled_size) // 2
-        return must_settle and self._pace.has_worked
-
-    def _pause_if_certain(self) -> None:
-        """Step aside, unless the transaction could then fail for a reason that PostgreSQL would not have."""
-        session = self.session
-        if session is None or self.state is not State.HAS_TURN or not self._steps_aside_soon:
+    def write(self, pragmas: Mapping[str, int], **options: Any) -> None:
+        if self.is_writing:
             return
-        is_awaited, own_seconds = self._pace.is_awaited, self._own_seconds
-        self._pace.stayed()
+        if not self.runs_side_by_side:
+            self.lock()
+            super().write(pragmas, **options)
+            return
+        self._close_snapshot()
+        self._pragmas, self._reason, self._caller = dict(pragmas), options["reason"], caller()
+        self._notable, self._mutex, self._has_write_set = (self._reason, self._caller), threading.RLock(), True
+        if self.defer_foreign_keys:
+            self._pragmas["defer_foreign_keys"] = 1
+
+    @property
+    def runs_side_by_side(self) -> bool:
+        if self.is_writing:
+            return self._has_write_set
+        return self._steps_aside_soon and self._has_lock_manager() and not self._must_stay()
+
+    def is_unaffected(self, sql: str) -> bool:
+        """Return whether a SELECT cannot depend on the write set, and so may run on a reader."""
+        return self._local_reads.is_unaffected(sql, self._readers.idle().connection, self._lineage)
+
+    def check(self) -> None:
+        super().check()
         try:
-            if not self._doubt() and self._is_abridged():
-                with suppress(Error, LeaseLost):  # the next statement rebases the transaction
-                    self._record_all_rows(session)
-            self._stays_because = self._doubt()
-            if not self._stays_because:
-                self.step_aside(Urgency.IF_SAFE)
-        except BaseException as error:  # an interruption, after which the script may be half rewritten
+            if self._has_write_set:
+                self._locks.check()
+        except OperationalError as error:
             self._lose(error)
             raise
-        if self.session is self._ended_session:
-            self._paused_busy_after = own_seconds
-            if self._is_large and is_awaited:
-                self._pace.let_writers_finish(self._node)
 
-    def _doubt(self) -> str:
-        """Return the reason why the transaction cannot be sure to return after a pause, or ""."""
-        if not self.deadline.limits.patience:
-            return "its connection would not wait for another turn"
-        if why := self._why_not_repeatable():
-            return why
-        if not self._may_use_segments():
-            held, _ = row_locks.for_record(row_locks.grouped(locks_of(self._net)), None)
-            if any(WHOLE in keys for keys in held.values()):
-                return "a member still runs an older release"
-        return self._doubt_about_writes()
+    # ---- a statement
 
-    def _doubt_about_writes(self) -> str:
-        steps = (step for step in self._net if not step.footprint.abridged)
-        return next((step.footprint.doubt for step in steps if step.footprint.doubt), "")
+    def execute(self, sql: str, parameters: Parameters, *, writes: bool, **options: Any) -> Result:
+        if not self._has_write_set:
+            return super().execute(sql, parameters, writes=writes, **options)
+        counts, nowait = options.get("counts"), options.get("nowait", False)
+        with self._mutex:
+            super().check()
+            self._latest, self.inserted, began, waited = sql, None, monotonic(), self._waited + self._locks.waited
+            run = LockingStatement(
+                Statement(sql, parameters, *self._moment(), counts=counts), self._locks, nowait=nowait
+            )
+            if writes:
+                self._local_reads.note_write(sql)
+            try:
+                self._run_until_locked(run, writes=writes, undone=options.get("undone", True), nowait=nowait)
+            except BaseException as error:
+                self._fail(error, may_go_on=nowait)
+                raise
+            self._note_duration(sql, monotonic() - began - (self._waited + self._locks.waited - waited))
+            if isinstance(run.outcome, StatementError):
+                raise from_statement(run.outcome) from run.outcome
+            self.inserted = None if run.outcome.lastrowid is None else Inserted(run.outcome.lastrowid)
+            return run.outcome
 
-    def _is_abridged(self) -> bool:
-        return any(step.footprint.abridged for step in parts.unfrozen(self._net))
+    def _fail(self, error: BaseException, *, may_go_on: bool) -> None:
+        """Roll the transaction back after a statement's failure, unless that has only ended a wait."""
+        is_wait = isinstance(error, LeaseTimeout | Unavailable) and not is_interruption(error)
+        if is_wait and not self._write_set.writes and self.session is None:
+            self._leave(undo=True)
+            self._own_locks, self._has_write_set = None, False
+        elif is_wait and may_go_on and isinstance(error, LeaseTimeout):
+            self._locks.reduce(self._locks.statement_mark)
+            self._locks.confirm()  # which withdraws the request
+        elif isinstance(error, apsw.Error):
+            self._lose(failure := from_reader(error))
+            raise failure from error
+        else:
+            self._lose(error)
 
-    def _begin_statement(self) -> None:
-        super()._begin_statement()
-        limits = self.deadline.limits
-        may_be_job = self._work >= JOB_WORK or self._paused_busy_after is not None
-        if may_be_job and limits.patience and not limits.outwaits and self._own_seconds > self._timeout:
-            self.deadline.limits = limits._replace(outwaits=True)
+    def _run_until_locked(self, run: LockingStatement, *, writes: bool, undone: bool, nowait: bool) -> None:
+        self._begin_statement()
+        if self.session is not None and self._pace.is_due:
+            self._yield_if_certain()
+        self._locks.begin_statement()
+        needs_lease, write = writes and not traits(run.statement.sql).dml, None
+        while write is None:
+            try:
+                on_scratch = needs_lease or self._needs_lease()
+                write = self._on_scratch(run, writes) if on_scratch else self._on_view(run, writes)
+            except (_NeedsLease, LargeWrite, NoView) as cause:
+                needs_lease, self._has_no_view = True, isinstance(cause, NoView)
+            except RowLocked as blocked:
+                if nowait:
+                    raise LeaseTimeout(f"database is locked (NOWAIT): {blocked}") from None
+                self._yield_to_wait(blocked)
+                run.wait_for(blocked.locks)
+            except (Moved, LeaseLost, HostLost) as cause:
+                self._recover(cause)
+        if isinstance(run.outcome, Result) and (writes or run.needed):
+            write.undone = undone
+            self._write_set.add(write)
+            self._add_work(max(len(run.needed), run.outcome.rowcount))
+        if not self.over:
+            run.finish()
+
+    def _needs_lease(self) -> bool:
+        if self.session is not None or self._has_no_view or not self._steps_aside_soon:
+            return True
+        is_slow = self._work >= JOB_WORK and self._pace.wants_lease and bool(self.deadline.limits.patience)
+        return is_slow or bool(self._write_set.doubt) or self._write_set.size > write_set.MAX_BYTES
+
+    def _write_of(self, run: LockingStatement, writes: bool) -> Write:
+        statement = run.statement
+        if writes and isinstance(run.outcome, Result):
+            statement = statement._replace(expect=result_digest(0, run.outcome))
+        return Write(statement, run.footprint or _NO_ROWS, self._locks.statement_mark, changes_rows=writes)
+
+    def _has_ended(self, run: LockingStatement, *, in_transaction: bool) -> bool:
+        """End the transaction if SQLite has, as for OR ROLLBACK. Raise the error of an interrupted statement."""
+        if isinstance(error := run.outcome, StatementError):
+            if error.code & 0xFF == apsw.SQLITE_INTERRUPT:
+                self._locks.check()
+                raise from_statement(error) from error
+            if not in_transaction:
+                self._end()
+        return self.over
+
+    # ---- on a private view
+
+    def _on_view(self, run: LockingStatement, writes: bool) -> Write | None:
+        """Run a statement once, and take its locks. Return None if it must run again."""
+        waited = self._locks.waited
+        with self._borrowed_view() as view:
+            applied = view.committed.applied
+            if not writes:
+                run.run(view.execute)
+            elif not self._write_on(view, run):
+                return None
+            if self._has_ended(run, in_transaction=view.in_transaction):
+                return self._write_of(run, writes)
+            rows = run.footprint.rows if run.footprint else ()
+            before = self._write_set.read_before(rows, view.committed)
+        self._pending_work = len(run.needed)
+        if not run.lock(applied):
+            if writes:
+                self._forget_view()
+            return None
+        self._pace.asked(self._locks.waited - waited)
+        write = self._write_of(run, writes)
+        if write.footprint.rows is not rows:  # SKIP LOCKED has chosen among them
+            before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.footprint.rows)]
+        write.before = before
+        return write
+
+    def _write_on(self, view: View, run: LockingStatement) -> bool:
+        """Run a write, with ids from the lock manager. Return False if it needs a newer view."""
+        view.content = None
+        view.mark()
+        while True:
+            if run.ids is not None:
+                view.continue_ids_from(*run.ids[:2])
+            run.run(view.execute)
+            if isinstance(run.outcome, StatementError):
+                if view.in_transaction:
+                    view.undo()
+                break
+            used = run.provisional_ids()
+            is_automatic = used is not None and has_automatic_ids(run.statement, used)
+            if (run.footprint or _NO_ROWS).doubt or is_automatic is None:
+                raise _NeedsLease
+            if used is None or not is_automatic:
+                break
+            if not run.lock_with_ids(used, view.committed.applied, self._give_back) or self._view is None:
+                return False
+            if run.provisional_ids() is None:
+                break
+            view.undo()
+        if run.ids is not None and isinstance(run.outcome, Result) and run.outcome.new_ids is not None:
+            self._given[run.outcome.new_ids] = run.term, self._lineage
+        elif isinstance(run.outcome, Result):
+            self._note_own_ids(run.statement, run.outcome)
+        self._may_violate = self._may_violate or view.violates_foreign_keys
+        view.content = self._content
+        return True
+
+    @contextmanager
+    def _borrowed_view(self) -> Iterator[View]:
+        """Lend a view of the newest state with the write set."""
+        self._report_locks()
+        wait_for_turn(lambda _: self._freshen(), self.deadline.limits, self.deadline.for_turn())
+        try:
+            view = self._view = self._node.views.borrow(self, self._content, self._pragmas)
+            if view.content is not self._content:
+                self._note_state(view.committed)
+                if self._write_set.writes:
+                    began = monotonic()
+                    self._merge()
+                    self._write_set.replay(view.execute, self._write_set.writes, is_same_state=False)
+                    self._pace.replayed_on_view(monotonic() - began)
+                view.content = self._content
+            yield view
+        except BaseException as error:
+            if not isinstance(error, _NeedsLease | LargeWrite):
+                self._view = None
+                self._node.views.discard(self)
+            raise
+        finally:
+            self._give_back()
+
+    def _give_back(self) -> None:
+        view, self._view = self._view, None
+        if view is not None:
+            self._node.views.give_back(view)
+
+    def _forget_view(self) -> None:
+        content, self._content = self._content, object()
+        self._node.views.forget(content)
+
+    def _note_state(self, committed: CommittedState) -> None:
+        self._check_lineage(committed.catalog.lineage)
+        self._lineage = committed.catalog.lineage
+        self._write_set.begin(committed)
+
+    def _merge(self) -> None:
+        marks = self._write_set.merge([savepoint.mark for savepoint in self._savepoints])
+        self._savepoints = [each._replace(mark=mark) for each, mark in zip(self._savepoints, marks, strict=True)]
+
+    def _note_own_ids(self, statement: Statement, result: Result) -> NewIds | None:
+        """Record the ids that SQLite has chosen without the lock manager. Return those that its counter must pass."""
+        if (ids := result.new_ids) is None or (is_automatic := has_automatic_ids(statement, ids)) is False:
+            return None
+        self._given[ids] = False
+        return ids if is_automatic and ids.reservable else None
+
+    # ---- on scratch
 
     def _author(self) -> Author:
-        author = super()._author()
-        is_job = self._is_large or (self._paused_busy_after or 0.0) > REQUEST_SECONDS
-        return author._replace(needs_committed=self._is_large, has_priority=author.has_priority and not is_job)
+        return super()._author()._replace(needs_committed=self._has_write_set)
 
-    def _timed(self, statement: Statement, *, movable: bool) -> Result:
-        began = monotonic()
-        result = super()._timed(statement, movable=movable)
-        if result.footprint is not None and result.footprint.abridged:
-            self._pace.abridged(monotonic() - began)
-        return result
+    def _on_scratch(self, run: LockingStatement, writes: bool) -> Write | None:
+        """Run a statement once under the write lease, and take its locks. Return None if it must run again."""
+        session, began = self._replayed_session(), monotonic()
+        self._is_replayed = not writes
+        run.run(partial(self._dry_run, session))
+        self.deadline.postpone(monotonic() - began)
+        if not (self._has_ended(run, in_transaction=session.in_transaction) or run.lock(self._applied)):
+            return None
+        self._is_replayed, write = True, self._write_of(run, writes)
+        if isinstance(result := run.outcome, Result):
+            self._pace.answered(awaited=result.awaited)
+            if write.footprint.abridged:
+                self._pace.abridged(monotonic() - began)
+            write.ran = write.statement if writes else None
+            write.ids = self._note_own_ids(run.statement, result)
+        return write
 
-    def _release_unneeded(self) -> None:
-        if self.policy.locks_rows and self._locks.exceed(self._net):
-            if self._is_large:
-                self._owes_release = True
-            elif self._steps_aside_soon and self._is_in_crowd():
-                # If all want the first free ticket, the others would only run again to queue for the next one.
-                self._owes_release = True
-                self._follow(self.policy, self._allowance._replace(pause=MAX_PAUSE_SECONDS))
-            else:
-                self.step_aside(Urgency.IF_SAFE)
-
-    def _is_in_crowd(self) -> bool:
-        record = self._locks.record
-        if record is None or record.wanted is None or self.state is not State.HAS_TURN:
-            return False
-        with suppress(Error, apsw.Error):  # the statement's own outcome must reach the application
-            return (
-                self._node.row_claims.read(self._readers.idle().connection).count_waiters(record.wanted.table)
-                >= CROWD
-            )
-        return False
-
-    # ---- the script
-
-    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
-        if isinstance(outcome, Result) and outcome.footprint is not None:
-            self._note_locks(outcome.footprint.locks)
-            if self._changed is not None:
-                self._changed |= {lock.table for lock in outcome.footprint.locks}
-        elif isinstance(outcome, Result):
-            self._changed = None
-        super()._record_write(step, outcome)
-
-    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
-        super()._record_read(statement, outcome)
-        if isinstance(outcome, Result) and outcome.footprint is not None:
-            self._note_locks(outcome.footprint.locks)
-        if self.session is not None and not self._reads_are_exposed and traits(statement.sql).verb in QUERIES:
-            self._reads_are_exposed = self.session.base != read_base(self._readers.idle().connection)
-
-    def _note_locks(self, locks: Sequence[RowLock]) -> None:
-        self._reads_are_exposed = self._reads_are_exposed or not self._locks.cover(locks)
-
-    def _must_compare_reads(self) -> bool:
-        return self._reads_are_exposed
-
-    def _check_script(self, session: WriteSession) -> None:
-        began = monotonic()
-        if self._records_all_rows:
-            session.repeat([Statement(RECORD_ALL_ROWS, None, 0, 0)])
-        super()._check_script(session)
+    def _replayed_session(self, *, all_rows: bool = False) -> WriteSession:
+        """Return a session in which scratch has the write set and the savepoints."""
+        if (session := self.session) is None:
+            self._report_locks()
+            self._forget_view()
+            if self._work >= JOB_WORK:
+                self._allowance = self._allowance._replace(pause=MAX_PAUSE_SECONDS)
+            began = monotonic()
+            session = self.session = self._begin(self.deadline.for_turn())
+            self._waited += monotonic() - began
+        elif self._is_replayed and not all_rows:
+            return session
+        else:
+            session.resume()
+        self._is_replayed, began, is_same = False, monotonic(), session.base == self._script_base
+        if self._is_unreported and not is_same:
+            raise LeaseLost("another transaction was committed first")
+        with self._committed_state() as committed:
+            if read_base(committed.reader) != session.base:
+                raise Moved
+            self._note_state(committed)
+        self._merge()
+        writes, execute = self._write_set.writes, partial(self._dry_run, session, all_rows=all_rows)
+        marks = [0, *(savepoint.mark for savepoint in self._savepoints), len(writes)]
+        for level, (start, end) in enumerate(pairwise(marks)):
+            if level:
+                session.execute(savepoint_statement(self._savepoints[level - 1].name))
+            self._write_set.replay(execute, writes[start:end], is_same_state=is_same, renews=all_rows)
+        self._script_base, self._applied = session.base, committed.applied
+        self._is_replayed = self._is_unreported = True
         self._pace.rebased(monotonic() - began)
+        self.deadline.postpone(monotonic() - began)
+        return session
 
-    # ---- a pause
+    @contextmanager
+    def _committed_state(self) -> Iterator[CommittedState]:
+        with borrowed(self._node.readers) as reader:
+            reader.execute("BEGIN")
+            yield self._node.views.state_of(reader)
 
-    def _plan_locks(self, session: WriteSession, granted: Sequence[RowLock]) -> Pause:
-        index = self._locks.frozen if self._may_use_segments() else None
-        if index is not None and self._script.repeatable and self._is_abridged():
-            self._record_all_rows(session)
-        pins = self.new_rows.pins(locked=True, settles=True)
-        self._locks.frozen.follow(parts.frozen(self._net))
-        marks = [0, *(savepoint.mark for savepoint in self._savepoints), len(self._net)]
-        levels = parts.settle([self._net[start:end] for start, end in pairwise(marks)], index)
-        steps = [*chain.from_iterable(levels)]
-        locks = locks_of(steps)
-        missing = row_locks.grouped if index is None else index.missing
-        unfrozen = missing(locks)
-        segments = _by_table(parts.frozen(steps))
-        lock_check = self._publication_check(segments) if unfrozen or segments else None
-        checks = [step for step in steps if isinstance(step, SettledPart) and step.statement.parameters]
-        settled = self._settled_script([*filter(None, [lock_check]), *checks], levels)
-        # A short transaction lets others pass whenever it idles, since it would lose little by a conflict.
-        doubt = TOO_LARGE if not settled.repeatable else self._doubt_about_writes() if self._work >= JOB_WORK else ""
-        held = missing([*locks, *granted]) if granted else unfrozen
-        new_checks = [check for check in checks if check.statement.expect is None]
-        adopt = partial(self._adopt, settled, levels, unfrozen, lock_check)
-        return Pause(pins, held, segments, doubt, checks=new_checks, rewrite=adopt)
+    def _recover(self, cause: Exception) -> None:
+        """Prepare another attempt after the session was rolled back or lost."""
+        if self.session is None:
+            raise cause
+        if monotonic() >= self.deadline.for_statement():
+            raise not_in_time(cause) from cause
+        self._node.note("rebases")
+        self._is_replayed = False
+        if not isinstance(cause, Moved):
+            self._end_session()
 
-    def _record_all_rows(self, session: WriteSession) -> None:
-        """Run the script again, so that its large statements get complete footprints."""
-        self._records_all_rows = True
+    def _end_session(self) -> None:
+        if self.session is not None:
+            self.session.rollback()
+            self.session = None
+            self._locks.end_lease()
+            self._node.watcher.forget(self._id)
+
+    def _report_locks(self) -> None:
+        """Ask for the locks that were taken under the lease. If it was lost, nobody may have had their rows since."""
+        if not self._is_unreported:
+            return
         try:
-            if not self._on_same_base(session, partial(self._check_script, session)):
-                raise LeaseLost("another transaction was committed first")
-        except BaseException:
-            self._ended_session = session  # scratch may lack some of the script
-            session.rollback()
-            raise
+            self._locks.flush()
+        except RowLocked as blocked:
+            raise rolled_back(f"one of its rows is now locked by {blocked.by}") from None
+        with self._committed_state() as committed:
+            self._note_state(committed)
+            if self._locks.flushed_floor > self._applied and read_base(committed.reader) != self._script_base:
+                raise rolled_back("it lost the write lease, and another writer may have changed its rows")
+            highest = self._write_set.complete(None if self._depends_on_schema_change else committed)
+        self._locks.report_ids(highest)
+        self._is_unreported = False
 
-    def _settled_script(self, checks: list[Step], levels: list[list[Step]]) -> Script:
-        settled = Script()
-        for check in checks:
-            settled.add(check)
-        for place, level in enumerate(levels):
-            if place:
-                settled.read(savepoint_statement(self._savepoints[place - 1].name)).end(Result(), None)
-            for step in level:
-                for each in step.writes if isinstance(step, SettledPart) else [step]:
-                    settled.add(each)
-        return settled
+    # ---- yielding the write lease
 
-    def _end_turn(self, session: WriteSession, pause: Pause, wanted: RowLock | None = None) -> bool:
+    def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
+        if not self._has_write_set or urgency is Urgency.NONE:
+            super()._step_aside(session, urgency)
+            return
+        try:
+            # A short transaction lets others pass whenever it idles, since it would lose little by a conflict.
+            why = self._why_not_repeatable() or (self._doubt() if self._work >= JOB_WORK else "")
+            if why and urgency is not Urgency.NOW:
+                self._stays_because = why
+                self.lock()
+            else:
+                self._record_all_rows()
+                self._yield(is_busy=False)
+        except TransactionConflict as conflict:
+            self._lose(conflict)
+
+    def _yield_if_certain(self) -> None:
+        """Let waiting writers pass, unless the transaction could then fail for a reason that PostgreSQL lacks."""
+        self._pace.stayed()
+        if self._steps_aside_soon and self.deadline.limits.patience:
+            is_awaited = self._pace.is_awaited
+            self._stays_because = self._why_not_repeatable() or self._doubt()
+            if not self._stays_because:
+                self._yield(is_busy=True)
+                if is_awaited:
+                    self._pace.let_writers_finish(self._node)
+
+    def _yield_to_wait(self, blocked: RowLocked) -> None:
+        self._pending_work = len(blocked.locks)
+        self._record_all_rows()
+        self._yield(is_busy=True)
+
+    def _doubt(self) -> str:
+        """Return the reason why the transaction cannot be sure to continue after others have passed, or ""."""
+        if all(write.footprint.abridged for write in self._write_set.irregular if _is_doubtful(write)):
+            self._record_all_rows()
+        return next((write.footprint.doubt for write in self._write_set.irregular if _is_doubtful(write)), "")
+
+    def _record_all_rows(self) -> None:
+        """Run the large statements again, so that they lock their rows instead of their tables."""
+        if self.session is None or not any(write.footprint.abridged for write in self._write_set.irregular):
+            return
+        try:
+            self._replayed_session(all_rows=True)
+        except (Moved, LeaseLost, HostLost) as cause:
+            self._recover(cause)
+        else:
+            self._locks.drop_unreported(only_tables=True)
+            for write in self._write_set.adopt_renewed():
+                write.lock_mark = self._locks.begin_statement()
+                self._locks.acquire(lock for lock in write.footprint.locks if lock.mode & LOCKED)
+            self._locks.begin_statement()
+
+    def _yield(self, *, is_busy: bool) -> None:
         began = monotonic()
         try:
-            return super()._end_turn(session, pause, wanted)
+            if self.session is not None:
+                with suppress(LeaseLost, HostLost):
+                    self.session.step_aside()
+            self._report_locks()
         finally:
-            self._pace.paused(monotonic() - began)
+            self._end_session()
+        self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
+        self._pace.paused(monotonic() - began, is_busy=is_busy)
 
-    def _adopt(self, settled: Script, levels: list[list[Step]], unfrozen: Held, lock_check: Step | None) -> None:
-        """Replace the script, now that the ids are reserved and the locks are published."""
-        self._script, self._settled_size, self._net = settled, settled.size, []
-        self._locks.unfrozen, self._locks.check, self._pinned_session = unfrozen, lock_check, self.session
-        self._reads_are_exposed = self._owes_release = False
-        for place, level in enumerate(levels):
-            if place:
-                self._savepoints[place - 1] = self._savepoints[place - 1]._replace(mark=len(self._net))
-            self._net += level
-        for step in self._net:
-            if isinstance(step, SettledPart):
-                step.forget_sources()
-        self._is_large = bool(parts.frozen(self._net))
+    def _begin_statement(self) -> None:
+        self._note_thread()
+        limits, own_seconds = self.deadline.limits, monotonic() - self._began - self._waited - self._locks.waited
+        if self._work >= JOB_WORK and limits.patience and not limits.outwaits and own_seconds > self._timeout:
+            self.deadline.limits = limits._replace(outwaits=True)
+
+    # ---- savepoints
+
+    @property
+    def _write_count(self) -> int:
+        return len(self._write_set.writes) or super()._write_count
+
+    def _control(self, sql: str) -> None:
+        if not self._has_write_set:
+            super()._control(sql)
+        elif self.session is not None and self._is_replayed:
+            try:
+                self.session.execute(Statement(sql, None, 0, 0))
+            except (Moved, LeaseLost, HostLost) as cause:
+                self._recover(cause)
+            except BaseException as error:
+                self._lose(error)
+                raise
+
+    def rollback_to(self, name: str) -> None:
+        with self._mutex:
+            super().rollback_to(name)
+            if removed := self._write_set.truncate(self._savepoints[-1].mark):
+                self._forget_view()
+                self._locks.reduce(removed[0].lock_mark)
+                for pragma in (write for write in removed if not write.undone):
+                    pragma.lock_mark = removed[0].lock_mark
+                    self._write_set.add(pragma)
+                with suppress(Unavailable, HostLost):  # the rows then stay locked until the end
+                    self._locks.send_reductions()
+
+    # ---- the end
+
+    def commit(self) -> None:
+        with self._mutex:
+            if self._may_violate and self.lost is None and not self._needs_lease():
+                self._check_foreign_keys()
+            super().commit()
+
+    def _check_foreign_keys(self) -> None:
+        """Raise IntegrityError if a deferred foreign key is violated. The transaction stays open, as in SQLite."""
+        with suppress(NoView, OperationalError), self._borrowed_view() as view:  # COMMIT meets the same trouble
+            self._may_violate = view.violates_foreign_keys
+            if not self._may_violate:
+                return
+            failure = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
+            self._give_back()
+            raise from_statement(failure)
+
+    def _saw_the_newest(self) -> bool:
+        return not self._locks if self._has_write_set else super()._saw_the_newest()
+
+    def _commit(self) -> None:
+        if not self._has_write_set:
+            super()._commit()
+            return
+        self._begin_statement()
+        is_long = self._write_set.unmerged >= 5 * write_set.MERGE_AT
+        if self.session is not None and is_long and not any(w.footprint.abridged for w in self._write_set.irregular):
+            self._yield_if_certain()  # so that the writes are merged, which shortens the COMMIT
+        while True:
+            try:
+                if self.session is not None or self._write_set.irregular:
+                    self._commit_with_lease()
+                else:
+                    self._commit_write_set()
+            except RowLocked as blocked:
+                self._yield_to_wait(blocked)
+                self._locks.acquire(blocked.locks)
+            except NeedsTrial:
+                self._locks.confirm()
+                self._check_foreign_keys()
+                self._locks.acquire(self._write_set.parents())
+            except (Moved, LeaseLost, HostLost) as cause:
+                if isinstance(cause, Conflict) and (self._locks.are_granted or self.session is None):
+                    raise rolled_back(str(cause)) from cause
+                self._recover(cause)
+            else:
+                self._locks.committed()
+                return
+
+    def _commit_with_lease(self) -> None:
+        session, writes, locks = self._replayed_session(), self._write_set, self._locks
+        if locks.contended:
+            locks.acquire(writes.parents())
+        session.commit(
+            writes.statements(as_run=True),
+            timeout=self._timeout,
+            fences=self._fences,
+            access=locks.access(),
+            preconditions=writes.preconditions(locks.name),
+        )
+
+    def _commit_write_set(self) -> None:
+        self._report_locks()
+        self._merge()
+        writes, locks = self._write_set, self._locks
+        if len(parents := writes.parents()) > MAX_LOCKS:
+            locks.acquire(parents)
+        send = partial(
+            self._node.commit_write_set,
+            writes.statements(as_run=False),
+            self._pragmas,
+            fences=self._fences,
+            access=locks.access(parents),
+            preconditions=writes.preconditions(locks.name),
+        )
+        wait_for_turn(lambda seconds: send(timeout=seconds), self.deadline.limits, self.deadline.for_turn())
+
+    def _leave(self, *, undo: bool) -> None:
+        with self._mutex:
+            try:
+                if self._has_write_set:
+                    self._view = None
+                    self._node.views.discard(self)
+                    self._forget_view()
+            finally:
+                super()._leave(undo=undo)
 
 
-def _by_table(segments_of_parts: Sequence[PartSegments]) -> Segments:
-    segments: dict[str, list[Segment]] = {}
-    for part in segments_of_parts:
-        for table, segment in part.items():
-            segments.setdefault(table, []).append(segment)
-    return segments
+def _is_doubtful(write: Write) -> bool:
+    return bool(write.footprint.doubt) and write.footprint is not _NO_ROWS

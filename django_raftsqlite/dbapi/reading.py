@@ -406,7 +406,6 @@ class Readers:
     def __init__(self, pool: ReaderPool) -> None:
         self.lock = threading.RLock()
         self.home: Reader | None = None
-        self.called = 0.0  # when the application last called, before it had the lock
         self.chunked = False  # whether the running statement's rows will be fetched in parts, and may be very many
         self._pool = pool
         self._streams: weakref.WeakSet[Stream] = weakref.WeakSet()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
 from ..exceptions import TransactionConflict
-from ..node.api import WriteSession
 from ..sqlite.determinism.connections import Connection
-from ..sqlite.entry import Footprint, NewIds, Result, Row, Statement, result_digest
+from ..sqlite.entry import NewIds, Result, Row, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
 from ..sqlite.replay.execution import RowHash, hashing, run
 from ..sqlite.sql.classify import markers
@@ -27,7 +26,6 @@ KEPT_READS = 1000
 
 _TOGETHER = 100
 _OVERHEAD = 500
-_NO_FOOTPRINT = Footprint()
 
 
 class Read:
@@ -109,41 +107,26 @@ class Read:
 
 @dataclass(slots=True, eq=False)
 class Step:
-    """One write in a script, or a read that locks rows. ``statement.expect`` is the digest of the result.
+    """One write in a script. ``statement.expect`` is the digest of the result.
 
     - ``inserted`` is the inserted rowid. ``ids`` holds the ids of the new rows, for each run that gave other ones.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for ``defer_foreign_keys`` and the like.
-    - ``sent`` says whether COMMIT sends the statement.
-    - ``footprint`` is empty unless the transaction takes row locks.
     """
 
     statement: Statement
     inserted: Inserted | None = None
     ids: list[NewIds] = field(default_factory=list)
     undone: bool = True
-    sent: bool = True
-    footprint: Footprint = _NO_FOOTPRINT
-
-    def to_commit(self) -> Iterable[Statement]:
-        """Return the statements that COMMIT sends for this step."""
-        return (self.statement,) if self.sent else ()
 
     def same(self, outcome: Result | StatementError) -> bool:
         """Return whether a rerun of the statement gave the same outcome as the original run.
 
         The inserted rowid may differ if the application has not read it yet. The new rowid then replaces the old one.
-        A large statement also gets a new footprint, since its digest does not cover all of the old one.
         """
         if isinstance(outcome, StatementError):
             return result_digest(outcome.applied_code, None) == self.statement.expect
         if result_digest(0, outcome) != self.statement.expect:
             return False
-        if self.footprint.digest:
-            if outcome.footprint is None or outcome.footprint.digest != self.footprint.digest:
-                return False
-            if outcome.footprint.locks or outcome.footprint.quick:
-                self.footprint = outcome.footprint
-            return True
         same = outcome.lastrowid is None if self.inserted is None else self.inserted.again(outcome.lastrowid)
         if same and outcome.new_ids is not None and self.ids[-1:] != [outcome.new_ids]:
             self.ids.append(outcome.new_ids)
@@ -156,31 +139,19 @@ class Script:
     A rollback to a savepoint removes no item, because an error within the savepoint may have decided the
     application's next step. The script lives in the process that runs the transaction, and so survives the exit of
     the host process. :data:`LIMIT` bounds the memory: a larger script is discarded, and the transaction can no longer
-    be rebased. ``failed`` is the SQL whose result differed in a rebase.
+    be rebased.
     """
 
     def __init__(self) -> None:
         self._items: list[Read | Step] = []
         self._bytes = 0
-        self.failed = ""
         self._unrepeatable: tuple[str, str] | None = None
-        self._first_with_locks: Read | Step | None = None
 
     def read(self, statement: Statement) -> Read:
         """Append a read to the script, and return the new item, in which the caller then records the result."""
         read = Read(statement, keep=len(self._items) < KEPT_READS)
         self.add(read)
         return read
-
-    def note_locks(self) -> None:
-        """Record that the latest item has locked rows."""
-        if self._first_with_locks is None and self._items:
-            self._first_with_locks = self._items[-1]
-
-    @property
-    def size(self) -> int:
-        """The approximate size of the statements, in bytes."""
-        return self._bytes
 
     @property
     def repeatable(self) -> bool:
@@ -191,26 +162,18 @@ class Script:
         """Mark the script as unrepeatable, because ``sql`` cannot be run again on another connection."""
         self._unrepeatable = self._unrepeatable or (sql, why)
 
-    def check(self, session: WriteSession, *, reads: bool = True) -> None:
-        """Run the script again on ``session``, and compare the results. Without ``reads``, no read is compared.
+    def check(self, repeat: Callable[[list[Statement]], list[Result | StatementError]]) -> None:
+        """Run the script again through ``repeat``, and compare the results.
 
-        Such reads are skipped, unless one has taken the script's first lock. That read runs again, because a
-        transaction without locks would have to queue behind those that wait for a whole table.
-
-        Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable. The
-        session may raise Moved, LeaseLost or HostLost.
+        Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable.
         """
         if self._unrepeatable is not None:
             raise _conflict(*self._unrepeatable)
-        first = self._first_with_locks
-        chosen = self._items if reads else [item for item in self._items if item is first or not _is_query(item)]
-        ignored = first if not reads and isinstance(first, Read) else None
-        for start in range(0, len(chosen), _TOGETHER):
-            items = chosen[start : start + _TOGETHER]
-            outcomes = session.repeat([item.rerun if isinstance(item, Read) else item.statement for item in items])
+        for start in range(0, len(self._items), _TOGETHER):
+            items = self._items[start : start + _TOGETHER]
+            outcomes = repeat([item.rerun if isinstance(item, Read) else item.statement for item in items])
             for place, item in enumerate(items):
-                if place >= len(outcomes) or not (item is ignored or item.same(outcomes[place])):
-                    self.failed = item.statement.sql
+                if place >= len(outcomes) or not item.same(outcomes[place]):
                     raise _conflict(item.statement.sql, "would now give a different result")
 
     def holds_on(self, reader: Connection) -> bool:

@@ -12,7 +12,8 @@ These are the values of :class:`State`::
     any state ── a failed rebase, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
     any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
 
-A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY while it reads.
+A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY unless it
+has the turn.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -32,14 +34,15 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, RowLocked, SlowRead, StepsAside, WriteSession
-from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement, result_digest
+from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, StepsAside, WriteSession
+from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
 from ..sqlite.tables import read_base
 from ..sqlite.text import quoted
 from .counting import Inserted
 from .errors import from_statement, operational
+from .locking.owner import RowLocked
 from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
@@ -116,6 +119,7 @@ class Transaction(ABC):
         self.deadline = deadline
         self._timeout = deadline.limits.cluster
         self._readers = readers
+        self._mutex = readers.lock  # which keeps the watcher's thread from ending the turn
         self._implicit = implicit
         self._allowance = Allowance(wanted=self._timeout) if allowance is None else allowance
         self._seed = secrets.randbits(63)
@@ -170,7 +174,33 @@ class Transaction(ABC):
     @property
     def has_written(self) -> bool:
         """Whether COMMIT would change the database."""
-        return any(step.undone and step.sent for step in self._net)
+        return any(step.undone for step in self._net)
+
+    @property
+    def has_write_set(self) -> bool:
+        """Whether the transaction has begun to write or to lock rows, and can do so without the write lease."""
+        return False
+
+    @property
+    def runs_side_by_side(self) -> bool:
+        """Whether the transaction has a write set, or would get one at its first write."""
+        return False
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether the transaction has begun to write or to lock rows, so that others may be waiting for it."""
+        return self.session is not None or self.has_write_set
+
+    @property
+    def _write_count(self) -> int:
+        return len(self._net)
+
+    def given_ids(self) -> Mapping[NewIds, object]:
+        """Return the automatic ids that the application may know, each with whether it was reserved.
+
+        An id from the lock manager has that leader's term and the lineage instead. It is reserved while those last.
+        """
+        return self.new_rows.given()
 
     def _moment(self) -> tuple[int, int]:
         """Return the current time in milliseconds and a random seed, which make the next statement repeatable.
@@ -200,7 +230,8 @@ class Transaction(ABC):
 
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
-        self._follow(self.policy.keeping_turn(has_begun=self.session is not None), Allowance(idle=inf))
+        with self._mutex:
+            self._follow(self.policy.keeping_turn(has_begun=self.is_writing), Allowance(idle=inf))
 
     def lock(self) -> None:
         """Let the transaction keep the write lease while idle, instead of yielding to waiting writers.
@@ -399,7 +430,7 @@ class Transaction(ABC):
     def _open_savepoints(self, session: WriteSession, deadline: float) -> WriteSession:
         try:
             session.repeat([savepoint_statement(savepoint.name) for savepoint in self._savepoints])
-        except (RowLocked, Moved, LeaseLost, HostLost) as error:
+        except (Moved, LeaseLost, HostLost) as error:
             return self._run_again(session, deadline, error)
         return session
 
@@ -424,10 +455,10 @@ class Transaction(ABC):
                 elif cause is not None:
                     session.rollback()
                     session = self._begin(deadline)
-                self._check_lineage(session.base)
+                self._check_lineage(session.base.lineage)
                 self.seen = session.base
                 began = monotonic()
-                self._check_script(session)
+                self._script.check(partial(self._repeat, session))
                 self.deadline.postpone(monotonic() - began)
             except RowLocked as error:
                 cause = error
@@ -439,11 +470,11 @@ class Transaction(ABC):
                 if monotonic() < deadline:
                     continue
                 session.rollback()
-                raise _not_in_time(error) from error
+                raise not_in_time(error) from error
             except BaseException as error:
                 session.rollback()
                 if isinstance(error, LeaseTimeout) and self.state is not State.WAITS_FOR_ROW:
-                    raise _not_in_time(error) from error
+                    raise not_in_time(error) from error
                 raise
             finally:
                 self._waits_for_row = False
@@ -454,15 +485,16 @@ class Transaction(ABC):
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         """End the turn, and wait until the statement that met a row lock should run again."""
 
-    def _check_script(self, session: WriteSession) -> None:
-        self._script.check(session)
+    @abstractmethod
+    def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
+        """Run statements on scratch, and return their outcomes. Raise RowLocked if one of them must wait."""
 
-    def _check_lineage(self, base: Base) -> None:
+    def _check_lineage(self, lineage: bytes) -> None:
         """Raise TransactionConflict if the database was restored while the transaction was open.
 
         A transaction must not continue after a restore, even if the script would give the same results.
         """
-        if self._lineage not in (None, base.lineage):
+        if self._lineage not in (None, lineage):
             raise TransactionConflict(
                 "the transaction was rolled back: the database was restored while it was open; nothing of it was "
                 "committed and it can be retried as a whole"
@@ -493,18 +525,17 @@ class Transaction(ABC):
         counts: Counts | None = None,
         skip_locked: bool = False,
         nowait: bool = False,
-        movable: bool = False,
     ) -> Result:
         """Run a statement on the write session, and record the statement in the script.
 
         Raise PEP 249's exceptions. ``inserted`` is set to the new rowid, if any. A failure may roll back the whole
         transaction. With ``skip_locked``, an empty result is not recorded, so a rebase may find rows without a
-        conflict. With ``nowait``, a locked row raises LeaseTimeout at once. A ``movable`` SELECT may raise SlowRead.
+        conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
         self._latest, self.inserted = sql, None
         try:
-            result = self._run(statement, nowait=nowait, movable=movable)
+            result = self._run(statement, nowait=nowait)
         except StatementError as error:
             if writes:
                 expected = statement._replace(expect=result_digest(error.applied_code, None))
@@ -545,11 +576,11 @@ class Transaction(ABC):
         else:
             self._script.read(statement).end(None, outcome)
 
-    def _run(self, statement: Statement, *, nowait: bool, movable: bool) -> Result:
+    def _run(self, statement: Statement, *, nowait: bool) -> Result:
         while True:
             try:
-                return self._timed(statement, movable=movable)
-            except (StatementError, SlowRead):
+                return self._timed(statement)
+            except StatementError:
                 raise
             except RowLocked as blocked:
                 if nowait:
@@ -562,15 +593,21 @@ class Transaction(ABC):
                 self._lose(error)
                 raise
 
-    def _timed(self, statement: Statement, *, movable: bool) -> Result:
+    def _timed(self, statement: Statement) -> Result:
         assert self.session is not None
         began = monotonic()
         try:
-            return self.session.execute(statement, movable=movable)
+            (outcome,) = self._repeat(self.session, [statement])
         finally:
             self.deadline.postpone(seconds := monotonic() - began)
-            if seconds > self._slowest:
-                self._slowest, self._notable = seconds, (statement.sql, caller())
+            self._note_duration(statement.sql, seconds)
+        if isinstance(outcome, StatementError):
+            raise outcome
+        return outcome
+
+    def _note_duration(self, sql: str, seconds: float) -> None:
+        if seconds > self._slowest:
+            self._slowest, self._notable = seconds, (sql, caller())
 
     # ---- savepoints
 
@@ -581,8 +618,9 @@ class Transaction(ABC):
 
     def savepoint(self, name: str) -> None:
         """Run SAVEPOINT. Until there is a write session, the savepoint is only recorded."""
-        self._control(f"SAVEPOINT {quoted(name)}")
-        self._savepoints.append(Savepoint(name.lower(), len(self._net)))
+        with self._mutex:
+            self._control(f"SAVEPOINT {quoted(name)}")
+            self._savepoints.append(Savepoint(name.lower(), self._write_count))
 
     def release(self, name: str) -> None:
         """Run RELEASE, which closes the savepoint and keeps its writes.
@@ -593,8 +631,9 @@ class Transaction(ABC):
         if self._implicit and place == 0:
             self.commit()
             return
-        self._control(f"RELEASE {quoted(name)}")
-        del self._savepoints[place:]
+        with self._mutex:
+            self._control(f"RELEASE {quoted(name)}")
+            del self._savepoints[place:]
 
     def rollback_to(self, name: str) -> None:
         """Run ROLLBACK TO, so that COMMIT will not send the writes made since the savepoint.
@@ -662,12 +701,12 @@ class Transaction(ABC):
         while True:
             assert self.session is not None
             try:
-                self._send_commit(self.session, [each for step in self._net for each in step.to_commit()])
+                self._send_commit(self.session, [step.statement for step in self._net])
             except RowLocked as blocked:
                 self._rebase(blocked)
             except (Moved, LeaseLost, HostLost) as error:
                 if monotonic() >= self.deadline.for_statement():
-                    raise _not_in_time(error) from error
+                    raise not_in_time(error) from error
                 self._rebase(error)
             else:
                 self.seen = None
@@ -686,7 +725,7 @@ class Transaction(ABC):
 
         The statement may or may not have run and been recorded. COMMIT could then send other writes than were seen.
         """
-        had_turn = self.session or self._ended_session or self.seen
+        had_turn = self.is_writing or self._ended_session or self.seen
         may_lack_base = self.reader is not None and (self.base is None or self._snapshot_lost is not None)
         if not self.over and (had_turn or may_lack_base or self.lost is not None):
             self._lose(interruption if self.lost is None else self.lost)
@@ -731,8 +770,6 @@ def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool
     while True:
         try:
             (outcome,) = session.repeat([select])
-        except RowLocked:
-            return False
         except Moved:
             if monotonic() >= deadline:
                 raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
@@ -746,7 +783,8 @@ def savepoint_statement(name: str) -> Statement:
     return Statement(f"SAVEPOINT {quoted(name)}", None, *moment())
 
 
-def _not_in_time(error: Exception) -> TransactionConflict:
+def not_in_time(error: Exception) -> TransactionConflict:
+    """Return the error for a transaction that has lost the write lease for good."""
     return TransactionConflict(
         f"the transaction was rolled back: it lost the write lease ({error}) and did not get it back in time; "
         "nothing of it was committed and it can be retried as a whole"

@@ -34,9 +34,11 @@ from ..exceptions import (
     WriteAborted,
 )
 from ..node.api import LeaseLost, NeedsTrial, Node
+from ..node.lock_messages import Access
 from ..node.registry import open_node
 from ..sqlite.entry import Column, Fence, Result, Statement
 from ..sqlite.errors import StatementError
+from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.text import CONTROL, traits
 
 logger = logging.getLogger("django_raftsqlite.batches")
@@ -306,25 +308,27 @@ class Sender:
                 together.append((batch, plain))
             if not together:
                 self._run_alone(rest.popleft())
-            elif self._send_together(connection, together, schema.definitions):
+            elif self._send_together(connection, together, schema):
                 for _ in together:
                     rest.popleft()
 
     def _send_together(
-        self, connection: Connection, together: list[tuple[Batch, list[Statement]]], definitions: int | None
+        self, connection: Connection, together: list[tuple[Batch, list[Statement]]], schema: Schema
     ) -> bool:
         """Send batches of direct writes in one request, and resolve their futures.
 
-        Return False, with nothing executed, if the schema version is no longer ``definitions``.
+        Return False, with nothing executed, if the ``schema`` has changed.
         """
         batches = [batch for batch, _ in together]
+        texts = {statement.sql for _, statements in together for statement in statements}
         try:
             groups = iter(
                 self._ordered.submit_groups(
                     [statement for _, statements in together for statement in statements],
                     [size for batch in batches for size in batch.groups],
                     timeout=max(max(batch.deadline for batch in batches) - monotonic(), MIN_WAIT_SECONDS),
-                    definitions=definitions,
+                    definitions=schema.definitions,
+                    access=Access(sorted({lock for sql in texts for lock in schema.table_locks(sql)})),
                     fences=batches[0].fences,
                 )
             )

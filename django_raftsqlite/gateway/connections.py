@@ -71,10 +71,16 @@ def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | 
     The result is ``((lineage, version), f)``, where ``f()`` returns whether the transaction has read more since.
     """
     transaction = None if connection.connection is None else connection.connection.transaction
-    if transaction is None or transaction.base is None or transaction.session is not None:
+    if transaction is None or transaction.base is None or transaction.is_writing:
         return None
     before, script = transaction._script._bytes, transaction._script
     return transaction.base[:2], lambda: script._bytes != before or script._unrepeatable is not None
+
+
+def is_writing(connection: Any) -> bool:
+    """Return whether the open transaction has begun to write or to lock rows."""
+    transaction = None if connection.connection is None else connection.connection.transaction
+    return transaction is not None and bool(transaction.is_writing)
 
 
 def lease_claim(connection: Any) -> bytes | None:
@@ -84,15 +90,10 @@ def lease_claim(connection: Any) -> bytes | None:
 
 
 def writing_transaction(folder: Path | None) -> OpenTransaction | None:
-    """Return the caller's transaction (on any alias) that has the write lease of the node in ``folder``, or None."""
+    """Return the caller's transaction (on any alias) that is writing to the node in ``folder``, or None."""
     for each in connections.all(initialized_only=True):
         driver = each.connection
-        if (
-            has_node(each)
-            and lease_claim(each) is not None
-            and not driver.lost
-            and driver.node.config.folder == folder
-        ):
+        if has_node(each) and is_writing(each) and not driver.lost and driver.node.config.folder == folder:
             return OpenTransaction(each)
     return None
 

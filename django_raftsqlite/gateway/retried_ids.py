@@ -7,10 +7,11 @@ from contextlib import closing
 from typing import Any
 
 from ..dbapi.connection import Connection
-from ..dbapi.pinning import reservation
+from ..dbapi.cooperative import CooperativeTransaction
 from ..dbapi.transaction import Transaction
 from ..exceptions import TransactionConflict
 from ..sqlite.entry import NewIds
+from ..sqlite.replay.write_sets import reservation
 from ..sqlite.text import quoted, tokens, traits
 
 
@@ -24,7 +25,7 @@ class RetriedIds:
 
     def __init__(self) -> None:
         self._watched: dict[Transaction, object] = {}
-        self._given: dict[object, dict[NewIds, bool]] = {}
+        self._given: dict[object, dict[NewIds, object]] = {}
         self._unchecked: set[object] = set()
         self._taken: dict[int | str, str] = {}
         self.refused = False
@@ -33,7 +34,7 @@ class RetriedIds:
         """Collect the ids of the attempt's transactions that were rolled back."""
         for transaction in [each for each in self._watched if each.over]:
             node = self._watched.pop(transaction)
-            if not transaction.committed and (given := transaction.new_rows.given()):
+            if not transaction.committed and (given := transaction.given_ids()):
                 self._given.setdefault(node, {}).update(given)
         self._unchecked = set(self._given)
 
@@ -57,11 +58,15 @@ class RetriedIds:
                     f"former: {sql[:200]!r}. Build new objects inside the block that is retried"
                 )
 
-    def _reserve(self, used: Connection, given: dict[NewIds, bool]) -> None:
+    def _reserve(self, used: Connection, given: dict[NewIds, object]) -> None:
         """Find the ids that are taken, and raise the counters above the others."""
         with closing(Connection(used.node, timeout=used.timeout, patient=False)) as connection:
             connection.execute("BEGIN IMMEDIATE")
-            for ids, reserved in given.items():
+            connection.execute("SELECT 1")  # The leader stores its counters before it grants the write lease.
+            assert isinstance(connection.transaction, CooperativeTransaction)
+            epoch = connection.transaction.leader_epoch() if set(given.values()) - {True, False} else None
+            for ids, state in given.items():
+                reserved = state in {True, epoch}
                 if not connection.execute("SELECT 1 FROM pragma_table_list(?)", (ids.table,)).fetchall():
                     continue  # the failed attempt had created the table
                 rows = f"SELECT _rowid_ FROM {quoted(ids.table)} WHERE _rowid_ BETWEEN ? AND ?"

@@ -26,24 +26,17 @@ An ``atomic()`` block at read committed takes this path::
 
     BEGIN and reads
         dbapi/executor           chooses the mode (dbapi/waiting/modes), and reads this node's file
-    the first write
-        dbapi/transaction        asks for a session, until the statement's deadline (dbapi/waiting/deadline)
-        process, backends        pass this call and all later ones to the host, through attach/ if that is needed
-        calls, cluster/lease     queue a turn, and claim the write lease from the leader (cluster/sequencer)
-    each statement
-        apply/session            runs the statement on scratch, a connection that never commits (apply/speculation)
-        sqlite/trial/locking     checks the published row locks, and returns the statement's footprint
-        dbapi/read_committed     records the result and the footprint in the script (dbapi/script)
-    if other writers wait
-        cluster/turn_timer       decides when an idle transaction should step aside, and watcher tells it
-        dbapi/settling/          decides that for a busy one, and turns the script into one that runs again quickly
-        dbapi/cooperative        ends the turn with a COMMIT that only reserves ids and publishes the row locks
-        dbapi/transaction        asks for another session at the next statement, and runs the script again
-    if a row is locked
-        dbapi/row_claim          waits for the row, after the transaction has stepped aside
+    each write or locking read
+        dbapi/read_committed     borrows a private view (sqlite/trial/views), which has the earlier writes
+        sqlite/trial/locking     runs the statement there, and finds the row locks that it needs
+        dbapi/locking/owner      asks for them through process, calls and rows/lock_client
+        rows/lock_manager        grants them on the leader, or queues the request
+        dbapi/locking/write_set  keeps the write, as SQL that names its rows and values
     COMMIT
-        exactly_once             sends the writes as one request, which continues like the INSERT above. It may share
-                                 a log entry with the COMMITs that follow (cluster/groupcommit)
+        exactly_once             sends the write set as one request, which continues like the INSERT above
+        cluster/leader_locks     checks and frees the locks as the request enters the log
+
+A serializable transaction instead queues for the write lease (cluster/lease), and runs on the host (apply/session).
 
 To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
 ``attach/client`` send it to a verb in the table of ``attach/server``. To add a part with periodic work or with
@@ -53,6 +46,7 @@ The parts follow in import order: a part may import only from its own list item 
 
 - ``api``: the configuration, and the protocols that the layers above and these folders use.
   ``events``: the events that a node delivers to the application.
+  ``lock_messages``: the messages to and from the lock manager.
   ``messages``: the messages between members, and ``Host``, through which a node's parts call the node.
   ``protocol``: the protocol versions, and how the cluster agrees on one.
   ``requests``: write requests, and the table of pending ones.
@@ -60,7 +54,7 @@ The parts follow in import order: a part may import only from its own list item 
   ``threads``: helpers for waiting across threads, and for background work.
 - ``telemetry/``: a node's counters, measurements and clocks.
 - ``integrity/``: checks that the database file holds the content that the cluster committed.
-- ``rows/``: the upkeep of published row locks, and the waits for them.
+- ``rows/``: the lock manager, and a node's requests to it.
 - ``cluster/``: the members' exchange about requests, the write lease and membership, without disk or sockets.
 - ``apply/``: everything that uses SQLite's only writer.
 - ``log/``: truncation of the Raft log, snapshots, and the archive.
@@ -77,7 +71,6 @@ The remaining files come last, and assemble those parts:
 - ``calls``: the hosted node's operations, which run on callers' threads.
 - ``errors``: builds the exceptions for requests that were refused or timed out.
 - ``backends``: hosts the node or attaches to the host, and replaces a lost host.
-- ``reopening``: reopens a node whose log failed on a full disk.
 - ``process``: the node object that all connections of one process share.
 - ``exactly_once``: numbers and resends a process's requests, so that each is executed once.
 - ``fences``: the cluster-wide locks that must be held for any write of this process to be applied.

@@ -13,15 +13,15 @@ from typing import IO, Any, Literal, NamedTuple, Protocol
 from ..common.encryption import NO_KEY, KeyFile
 from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
-from ..sqlite.determinism.connections import PAGE_SIZE, Connection
+from ..sqlite.determinism.connections import PAGE_SIZE
 from ..sqlite.determinism.functions import Registrar
-from ..sqlite.entry import Answer, Base, Fence, Outcome, Result, RowClaimChange, RowLock, Statement
+from ..sqlite.entry import Answer, Base, Fence, Outcome, Preconditions, Result, RowClaimChange, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
-from ..sqlite.replay.row_locks import Holders
-from ..sqlite.trial.locking import Locker
+from ..sqlite.trial.views import ViewPool
 from .events import Observer
+from .lock_messages import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .requests import Request
 from .status_types import NodeStatus
 
@@ -265,12 +265,10 @@ class Author(NamedTuple):
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
     share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
-    when other writers wait. ``takes_locks``, ``exclusive`` and ``locks_parents`` are those of :attr:`locker`.
+    when other writers wait. The statements of a transaction that ``takes_locks`` get footprints.
 
-    A transaction that ``has_priority`` gets the turn before newcomers. One that has already ``waited`` for some
-    seconds gets its place in the queue back. One whose script is long ``needs_committed``: it does not run on top of
-    COMMITs that are under way and would interrupt it. One that ``has_waited_for_row`` is returning from that wait.
-    ``is_brief`` marks a patient newcomer that will probably not step aside.
+    One that has already ``waited`` for some seconds gets its place in the queue back. One that ``needs_committed``
+    does not run on top of COMMITs that are under way.
     """
 
     transaction: str = ""
@@ -279,18 +277,8 @@ class Author(NamedTuple):
     age: float = 0.0
     watcher: str = ""
     takes_locks: bool = False
-    exclusive: bool = False
     needs_committed: bool = False
-    locks_parents: bool = False
-    has_priority: bool = False
     waited: float = 0.0
-    has_waited_for_row: bool = False
-    is_brief: bool = False
-
-    @property
-    def locker(self) -> Locker:
-        """The transaction's part in row locking."""
-        return Locker(self.transaction, self.takes_locks, self.exclusive, self.locks_parents)
 
 
 NOBODY = Author()
@@ -304,35 +292,8 @@ class Moved(Exception):
     """
 
 
-class RowLocked(Exception):
-    """A statement or COMMIT must wait for the row lock ``wanted``, which the transaction described by ``by`` has.
-
-    ``granted`` holds the locks that the statement got before. After a read, the session can continue as it is. A
-    write may be partly done on scratch, so the caller steps aside, waits for the row, and begins another session.
-    """
-
-    def __init__(self, wanted: Sequence[Any], granted: Sequence[Sequence[Any]], by: str) -> None:
-        super().__init__(f"a row is locked by {by}")
-        self.wanted, self.granted, self.by = RowLock(*wanted), [RowLock(*each) for each in granted], by
-
-
-class Blockers(NamedTuple):
-    """The ``holders`` of an awaited lock, and the ``description`` and the ``work`` of the largest blocker."""
-
-    holders: Sequence[str]
-    description: str
-    work: int
-
-
-class SlowRead(Exception):
-    """The node has interrupted a movable SELECT because other writers wait. It should run on a reader instead.
-
-    Scratch was rolled back, so the session's next statement raises Moved.
-    """
-
-
 class NeedsTrial(Exception):
-    """A direct write was not executed, because it could have met a row lock. The caller must run it on scratch."""
+    """A write was not executed, because it could have met a row lock. The caller must take its locks first."""
 
 
 class LeaseLost(Exception):
@@ -340,6 +301,10 @@ class LeaseLost(Exception):
 
     Nothing was committed. The caller must begin a new session and run the statements again.
     """
+
+
+class Conflict(LeaseLost):
+    """Apply has refused a COMMIT, whose row locks are released. The message says why."""
 
 
 class Ended(OperationalError):
@@ -357,17 +322,21 @@ class _Session(Protocol):
     def claim(self) -> bytes:
         """The 16-byte id under which this node requested the write lease that the session uses."""
 
-    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
-        """Run a read, a write or a SAVEPOINT command on scratch. A ``movable`` SELECT may raise SlowRead.
+    @property
+    def meets_locks(self) -> bool:
+        """Whether other transactions may have row locks. The statements then get footprints."""
 
-        Raises StatementError (the statement failed, and the transaction continues), RowLocked, Moved, LeaseLost, or
+    def execute(self, statement: Statement) -> Result:
+        """Run a read, a write or a SAVEPOINT command on scratch.
+
+        Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or
         HostLost (the hosting process ended, and another session may be begun at once).
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         """Run a transaction's earlier statements again on scratch, and return the result or error of each.
 
-        Raises RowLocked, Moved, LeaseLost or HostLost.
+        Raises Moved, LeaseLost or HostLost.
         """
 
     def resume(self) -> None:
@@ -411,6 +380,8 @@ class WriteSession(_Session, Protocol):
         timeout: float,
         fences: Sequence[Fence] = (),
         row_claim: RowClaimChange | None = None,
+        access: Access = ANY_TABLE,
+        preconditions: Preconditions | None = None,
     ) -> None:
         """Replicate the transaction's writes, and return when this node has applied them.
 
@@ -418,8 +389,8 @@ class WriteSession(_Session, Protocol):
         database is still in the state ``base``, and the locks in ``fences`` are still held. A lost lock raises
         LockLost.
 
-        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error,
-        RowLocked and Moved leave the session open, and every other result ends the session.
+        A violated deferred foreign key raises StatementError (SQLITE_CONSTRAINT_FOREIGNKEY). That error
+        and Moved leave the session open, and every other result ends the session.
 
         LeaseLost (``base`` is outdated), Unavailable and LeaseTimeout mean that nothing was committed. After
         CommitOutcomeUnknown, the writes may have been committed. HostLost is never raised, because a host that ends
@@ -427,20 +398,10 @@ class WriteSession(_Session, Protocol):
         """
 
 
-class BriefCode(NamedTuple):
-    """What is known of some code's transactions: a ``score`` of how sure that is, and the times of the last one."""
-
-    score: int
-    seconds: float
-    processor_seconds: float
-
-
 class Watcher(Protocol):
     """An object that notifies this process's idle transactions when they should give up their turn."""
 
     id: str
-    brief: dict[tuple[str, str], BriefCode]
-    """The application's code whose transactions have hardly idled lately, by its place and first statement."""
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
         """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting.
@@ -452,20 +413,34 @@ class Watcher(Protocol):
         """Stop watching a transaction, if it is watched."""
 
 
-class Claims(Protocol):
-    """An object that keeps the published row locks of this process's transactions from expiring."""
+Renewed = tuple[int, Sequence[tuple[str, Sequence[Any]]]]
+"""The leader's term, and the name of each owner that has lost its locks, with the lock manager's answer."""
 
-    def read(self, reader: Connection) -> Holders:
-        """Return all records that a reader sees. Only those are decoded that have changed since the last call."""
 
-    def add(self, transaction: str) -> None:
-        """Renew a transaction's locks from now on. Raises RuntimeError if no thread is available."""
+class LockOwner(Protocol):
+    """A transaction's row locks, as the thread that renews them sees them."""
 
-    def forget(self, transaction: str) -> None:
-        """Stop renewing the locks, if there are any, because the transaction's COMMIT has released them."""
+    def describe(self) -> Owner:
+        """Describe the transaction."""
 
-    def release(self, transaction: str) -> None:
-        """Release the locks, if there are any, and wait a moment for that. Never raises."""
+    def report(self, term: int) -> None:
+        """Report the locks to the leader of ``term``, unless it knows them. Raises OperationalError."""
+
+    def lose(self, answer: LockAnswer) -> None:
+        """Note that the locks are lost."""
+
+    def release(self) -> None:
+        """Release the locks, and wait a moment for that. Never raises."""
+
+
+class LockRenewer(Protocol):
+    """An object that keeps the row locks of this process's transactions from expiring."""
+
+    def add(self, name: str, owner: LockOwner) -> None:
+        """Renew an owner's locks from now on. Raises RuntimeError if no thread is available."""
+
+    def forget(self, name: str) -> None:
+        """Stop renewing an owner's locks, if it has any."""
 
 
 class Node(Protocol):
@@ -487,7 +462,11 @@ class Node(Protocol):
         """The watcher of this process's transactions."""
 
     @property
-    def row_claims(self) -> Claims:
+    def views(self) -> ViewPool:
+        """Private views of the node's file."""
+
+    @property
+    def renewals(self) -> LockRenewer:
         """The renewer of this process's row locks."""
 
     def submit(
@@ -499,6 +478,7 @@ class Node(Protocol):
         timeout: float,
         definitions: int | None = None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> Result:
         """Replicate one autocommit statement, and return its result once it is applied on this node.
 
@@ -509,7 +489,7 @@ class Node(Protocol):
         The request is resent under the same id when the leader or the host changes. Raises StatementError,
         Unavailable or LeaseTimeout (certainly not executed), or CommitOutcomeUnknown (the timeout expired). Raises
         LeaseLost (certainly not executed) if the schema has changed, and LockLost if one of the locks was lost.
-        Raises NeedsTrial if the write could meet a row lock.
+        Raises NeedsTrial if a table in ``access`` has row locks.
         """
 
     def submit_groups(
@@ -520,6 +500,7 @@ class Node(Protocol):
         timeout: float,
         definitions: int | None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> list[list[Answer]]:
         """Replicate several groups of writes in one request, and return a list of results for each group.
 
@@ -587,15 +568,24 @@ class Node(Protocol):
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
 
-    def wait_for_row(
-        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
-    ) -> Blockers | None:
-        """Wait until the lock that a transaction's record wants is free, or the record is gone, and return None.
+    def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
+        """Send a request to the lock manager. Return a grant only when this node has applied its floor.
 
-        If ``only`` names some transactions, no others are awaited. ``waited`` is the seconds of earlier calls. After
-        the timeout, return who is still in the way. Raises TransactionConflict for the victim of a deadlock, Ended,
-        Unavailable and HostLost.
+        If the request has to wait, return the reason after ``patience`` seconds. It keeps its place if it is sent
+        again. Raises Unavailable or HostLost without an answer within ``timeout``.
         """
+
+    def commit_write_set(
+        self,
+        statements: Sequence[Statement],
+        pragmas: Mapping[str, int],
+        *,
+        timeout: float,
+        fences: Sequence[Fence],
+        access: Access,
+        preconditions: Preconditions,
+    ) -> None:
+        """Replicate a write set without the write lease. Raises like :meth:`submit`, and Conflict or Ended."""
 
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
         """Return the seconds for which a transaction has kept other writers waiting. Raises OperationalError.
@@ -644,7 +634,7 @@ class BackendSession(_Session, Protocol):
         """Send the session's encoded COMMIT to the cluster, and return the outcome as :meth:`Backend.execute` does.
 
         ``request.lease`` must be this session's ``claim``. A violated deferred foreign key raises StatementError
-        (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent. That error, RowLocked and Moved leave the session
+        (SQLITE_CONSTRAINT_FOREIGNKEY) before anything is sent. That error and Moved leave the session
         open, and every other result ends the session.
         """
 
@@ -692,15 +682,10 @@ class Backend(Protocol):
         author: Author = NOBODY,
     ) -> BackendSession: ...
 
-    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
-        """Replicate renewals and releases of row locks together. Return the holders that were ended by force.
+    def renew_row_locks(self, owners: Sequence[Owner], term: int, *, timeout: float) -> Renewed:
+        """Renew some owners' locks. Return after the timeout, or when locks are lost or ``term`` has ended."""
 
-        Raises OriginClosed or OperationalError unless all were applied. They may then be sent again under new ids.
-        """
-
-    def wait_for_row(
-        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
-    ) -> Sequence[Any] | None: ...
+    def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> Sequence[Any]: ...
 
     def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
         """Wait until one of a watcher's transactions should give up the turn, and return its id.

@@ -24,6 +24,7 @@ from ..sqlite import forking
 from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.errors import NodeFault
 from ..sqlite.file.readers import ReaderPool
+from ..sqlite.trial.views import ViewPool
 from .api import Backend, NodeConfig
 from .apply.old_readers import SnapshotWatch
 from .apply.reserve import reserve_next_start, space_to_start
@@ -32,11 +33,11 @@ from .attach.client import AttachedNode
 from .attach.server import AttachServer
 from .host import HostedNode
 from .integrity.suspect import SuspectMarker
-from .reopening import Reopener
 from .start import ownership
 from .start.greenlets import who_replaced_threads
 from .start.lock import FolderLock
 from .start.members_file import is_alone
+from .start.reopening import Reopener
 from .status_types import NodeStatus
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -79,6 +80,7 @@ class Backends:
         self._trouble: str | None = None  # the opening thread's latest problem, for the threads that wait
         self._notes: Counter[str] = Counter()
         self._notes_mutex = threading.Lock()
+        self.views = ViewPool(config.name, config.registrars, lambda: self.readers.permit())  # noqa: PLW0108 - it changes
         self.reopener = Reopener(config, reopen=self._reopen, closed=lambda: self.closed)
         _all.add(self)
 
@@ -196,6 +198,7 @@ class Backends:
                 server.close()
             if readers is not None:
                 readers.close()
+            self.views.close()
             if backend is not None:
                 if not backend.lost:
                     before_close(backend)

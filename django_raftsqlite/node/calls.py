@@ -20,7 +20,7 @@ from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
 from ..sqlite.replay.locks import is_renewal
-from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, Blockers, LeaseLost, NodeConfig
+from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig, Renewed
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
@@ -40,6 +40,7 @@ from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transact
 from .errors import locked, of_refusal, stuck, unavailable, unknown
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
+from .lock_messages import LockAnswer, LockCall, Owner, Reply
 from .log.compaction import Truncation
 from .log.retention import Upkeep
 from .messages import Outcomes
@@ -47,7 +48,7 @@ from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
 from .reads.visibility import Visibility
 from .requests import OriginClosed, PendingRequest, Request, Requests
-from .rows.row_waits import RowWaits
+from .rows.lock_client import PendingCall
 from .serving import Serving
 from .status.busy import Busy
 from .status.delays import Delays
@@ -70,6 +71,7 @@ RETRY_SECONDS = 0.05
 STOPPED = -1
 NOT_SENT = "the write was not sent"
 NOT_GRANTED = "the write lease was not granted"
+NOT_LOCKED = "the leader did not grant row locks"
 NOT_CONFIRMED = "the leader did not confirm a read"
 
 T = TypeVar("T")
@@ -105,7 +107,6 @@ class Calls:
     _receipts: Receipts
     _member_changes: MemberChangeSender
     _transactions: Transactions
-    _row_waits: RowWaits
     _end_requests: EndRequests
     _serving: Serving
     _visibility: Visibility
@@ -145,32 +146,40 @@ class Calls:
             self._await_receipts()
         return outcome
 
-    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
-        self._serving.require_leader(NOT_SENT, timeout)
-        deadline, ends = self._deadline_clock.now() + timeout, monotonic() + timeout + ANSWER_GRACE_SECONDS
-        attempts = [PendingRequest(request, deadline) for request in requests]
-        try:
-            for attempt in attempts:
-                self._requests.add(attempt)
-            self._driver.leave(self._leader_client.submit, *attempts)
-            # The last is settled last, so this thread wakes only once.
-            settlements = [attempt.wait(ends - monotonic()) for attempt in reversed(attempts)]
-        finally:
-            for attempt in attempts:
-                attempt.give_up()
-                self._requests.forget(attempt)
-        for settlement in settlements:
-            if not isinstance(settlement, Outcome):
-                raise self._unavailable("row locks were not renewed or released")
-            if settlement.status is Status.REFUSED:
-                raise OriginClosed
-        return self._transactions.ended_holders()
+    def renew_row_locks(self, owners: Sequence[Owner], term: int, *, timeout: float) -> Renewed:
+        client, poll, decoded = self._leader_client.row_locks, Latch[bool](), [*map(Owner.decode, owners)]
+        self._driver.call(client.renew, decoded, term, poll)
+        poll.wait(timeout)
+        return client.term, [(owner.name, lost) for owner in decoded if (lost := client.lost(owner.name))]
 
-    def wait_for_row(
-        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
-    ) -> Blockers | None:
-        self._apply_collected()
-        return self._row_waits.wait(transaction, only, waited, timeout)
+    def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
+        pending, left, ends = (
+            PendingCall(LockCall.decode(call)),
+            self._serving.countdown(timeout),
+            monotonic() + patience,
+        )
+        on_interruption(pending.give_up)
+        if not self._driver.call(self._leader_client.lock_rows, pending):
+            raise HostLost(f"process {os.getpid()} no longer hosts this node")
+        answer = pending.wait(
+            lambda: ends - monotonic() if pending.notice else min(left(), max(patience, RETRY_SECONDS))
+        )
+        if isinstance(answer, RequestRefused):
+            raise self._refused(answer)
+        if not isinstance(answer := answer or pending.notice, LockAnswer):
+            raise self._unavailable(NOT_LOCKED)
+        return self._await_floor(answer, timeout) if answer.floor else answer
+
+    def _await_floor(self, grant: LockAnswer, timeout: float) -> LockAnswer:
+        """Wait until a grant's floor is applied. The grant is void if a new leader may have replaced that entry."""
+        if self._applied.index < grant.floor:
+            self._apply_collected()
+            if not self._applied.wait_for(
+                lambda: self._applied.index >= grant.floor or self._driver.term != grant.term,
+                self._serving.countdown(timeout),
+            ):
+                raise self._unavailable(f"this node has not applied the newest writes within {timeout:g} s")
+        return grant if self._driver.term == grant.term else LockAnswer(Reply.DEFERRED, grant.number)
 
     def _await_receipts(self) -> None:
         if self.view.connected:
@@ -199,6 +208,7 @@ class Calls:
         result: Outcome | BaseException | None = None
         try:
             result = outcome = self._send_and_wait(attempt, timeout, send)
+            self._note_outcome(attempt.request, outcome.status)
         except BaseException as error:
             result = error
             raise
@@ -208,6 +218,13 @@ class Calls:
             if how is not None:
                 self._measures.figures.ended(how, monotonic() - began)
         return outcome
+
+    def _note_outcome(self, request: Request, status: Status) -> None:
+        client = self._leader_client.row_locks
+        if status is Status.NEEDS_TRIAL:
+            client.has_locks = True
+        if request.access.number and status is not Status.REFUSED:
+            client.finish_commit(request.access.owner, is_committed=status is Status.DONE)
 
     def _send_and_wait(self, attempt: PendingRequest, timeout: float, send: Callable[[], object]) -> Outcome:
         """Send the request and wait for its outcome."""
@@ -240,6 +257,8 @@ class Calls:
                 raise OriginClosed
             return settlement
         if isinstance(settlement, RequestRefused):
+            if settlement.reason == "row locks":
+                return Outcome(Status.NEEDS_TRIAL)
             if settlement.reason == "stopped":
                 raise HostLost(str(settlement))
             if attempt.sent == 0 or settlement.reason not in {"failed", "suspect"}:
@@ -304,6 +323,7 @@ class Calls:
                 raise self._not_granted(turn)
             if isinstance(granted, TurnDenied):
                 raise self._refused(granted)
+            turn.meets_locks = self._leader_client.row_locks.has_locks
             return LocalSession(
                 self._lane, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
             )
@@ -628,7 +648,6 @@ class Calls:
         """
         for request, outcome in outcomes:
             self._requests.settle(request, outcome)
-        self._lease_queue.follow_convoys()
         if self._receipts.owed:
             self._driver.call(self._receipts.on_applied)
         if self._opening:

@@ -17,7 +17,7 @@ from ..exceptions import (
 from ..raft.config import RaftView
 from ..sqlite.entry import Outcome, Status
 from ..sqlite.errors import StatementError
-from .api import Ended, LeaseLost, NeedsTrial
+from .api import Conflict, Ended, LeaseLost, NeedsTrial
 from .cluster.health import RequestRefused
 from .cluster.leader import waits_for_copies
 from .cluster.lease import TurnDenied
@@ -35,7 +35,7 @@ def raise_unless_done(outcome: Outcome) -> None:
         case Status.ERROR:
             raise StatementError(outcome.code, outcome.message)
         case Status.CONFLICT:
-            raise LeaseLost("another transaction was committed first")
+            raise Conflict(outcome.message)
         case Status.REPLAY_DIFFERS:
             raise OperationalError(
                 "the transaction was rolled back on all nodes: its replay gave different results from its first run "

@@ -24,14 +24,25 @@ from ..exceptions import (
     OperationalError,
     Unavailable,
 )
-from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, RowClaimChange, Statements, Status, Transaction
-from ..sqlite.replay.locks import LockRequest, SentLockRequest
+from ..sqlite.entry import (
+    Base,
+    Fence,
+    ItemKind,
+    Outcome,
+    Preconditions,
+    RequestId,
+    RowClaimChange,
+    Statements,
+    Status,
+    Transaction,
+)
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
-from .api import Backend, BackendSession, NodeConfig
+from .api import Backend, BackendSession, Conflict, NodeConfig
 from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left
 from .errors import raise_unless_done, unknown
 from .fences import VARIABLE, from_environment
+from .lock_messages import ANY_TABLE, Access
 from .requests import Encoded, OriginClosed, Request
 from .telemetry import tracing
 
@@ -174,6 +185,7 @@ class RequestSender:
         groups: Sequence[int] = (),
         fences: Sequence[Fence] = (),
         row_claim: RowClaimChange | None = None,
+        preconditions: Preconditions | None = None,
     ) -> Encode:
         """Return a function that encodes a transaction, given the request id that :meth:`settle` assigns later.
 
@@ -186,7 +198,17 @@ class RequestSender:
         def encode(request: RequestId, low_water: int) -> Encoded:
             limit = self._config.max_transaction_bytes
             transaction = Transaction(
-                request, low_water, statements, base, pragmas, solo, definitions, groups, fences, row_claim
+                request,
+                low_water,
+                statements,
+                base,
+                pragmas,
+                solo,
+                definitions,
+                groups,
+                fences,
+                row_claim,
+                preconditions,
             )
             try:
                 return encode_pieces(transaction, limit=limit)
@@ -221,6 +243,7 @@ class RequestSender:
         session: BackendSession | None = None,
         lease: bytes | None = None,
         fenced: bool = False,
+        access: Access = ANY_TABLE,
     ) -> Outcome:
         """Number, encode and send a request. Return the outcome if the request succeeded, and raise otherwise.
 
@@ -230,8 +253,10 @@ class RequestSender:
 
         A ``fenced`` request fails if its lock has expired, so no transaction may run on top of its changes.
         """
-        with tracing.span(tracing.COMMIT, self._config, autocommit=session is None):
-            return self._settle(encode, deadline, session, lease, solo=solo, fenced=fenced or bool(self._fences))
+        with tracing.span(tracing.COMMIT, self._config, autocommit=session is None and not access.owner):
+            return self._settle(
+                encode, deadline, session, lease, solo=solo, fenced=fenced or bool(self._fences), access=access
+            )
 
     def _settle(
         self,
@@ -242,6 +267,7 @@ class RequestSender:
         *,
         solo: bool,
         fenced: bool,
+        access: Access,
     ) -> Outcome:
         timeout = left(deadline)
         while True:
@@ -251,7 +277,7 @@ class RequestSender:
                 if monotonic() >= deadline:
                     deadline = monotonic() + timeout
             request = self.origin.create(encode, solo=solo, lease=lease if session is None else session.claim)
-            self.latest.request = request.id.to_bytes()
+            self.latest.request, request.access = request.id.to_bytes(), access
             try:
                 if session is not None and (fenced or request.pieces) and not self._seal(session):
                     session = None
@@ -261,6 +287,8 @@ class RequestSender:
                 outcome = self._execute(request, deadline, session)
             except OriginClosed:  # certainly not executed, so the request may get a new id
                 self.origin.renew(request.id.origin)
+                if access.number:
+                    raise Conflict("the cluster had forgotten its process, and has released its row locks") from None
                 session = None
                 continue
             finally:
@@ -269,25 +297,6 @@ class RequestSender:
                 self.origin.renew(request.id.origin)
             raise_unless_done(outcome)
             return outcome
-
-    def send_claims(self, claims: Sequence[LockRequest], timeout: float) -> Sequence[str]:
-        """Send renewals and releases of row locks, which may safely run twice, as :meth:`Backend.execute_claims`."""
-
-        def encoder(claim: LockRequest) -> Encode:
-            return lambda _id, _low_water: SentLockRequest(claim)
-
-        deadline = monotonic() + timeout
-        self.need_origin(deadline)
-        requests: list[Request] = []
-        try:
-            requests.extend(self.origin.create(encoder(claim), solo=False) for claim in claims)
-            return self._backends.current(deadline).execute_claims(requests, timeout=left(deadline))
-        except OriginClosed:
-            self.origin.renew(requests[0].id.origin)
-            raise Unavailable("this process must register with the cluster again", "too slow") from None
-        finally:
-            for request in requests:
-                self.origin.forget(request)
 
     def _seal(self, session: BackendSession) -> bool:
         """Make a session release scratch before anything is sent. Return False if the host is lost."""

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -60,6 +61,7 @@ from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupCompari
 from .integrity.suspect import FileHealth
 from .integrity.verification import PREFIX as VERIFIED
 from .integrity.verification import Verification
+from .lock_messages import MAX_LOCKS, Wait
 from .log.archive import Archiver
 from .log.archive_fetch import PREFIX as MISSING
 from .log.archive_fetch import EntryFetcher
@@ -70,7 +72,7 @@ from .protocol import Protocol
 from .reads.pacing import CommitPacing
 from .reads.visibility import PREFIX as VISIBLE
 from .reads.visibility import Visibility
-from .rows.row_waits import RowWaits
+from .rows.hints import HintFile
 from .serving import Serving
 from .start import members_file
 from .start.adoption import ADOPTED, how_to_load
@@ -148,7 +150,7 @@ class HostedNode(Calls):
     suspect  the file cannot be trusted      stores and votes; leaves leading to others   neither
              (:class:`FileHealth`)
     failed   the log cannot be written, or   keeps the folder's lock; is reopened after   local reads only
-             has lost data                   a shortage (:mod:`.reopening`)
+             has lost data                   a shortage (:mod:`.start.reopening`)
     =======  ==============================  ===========================================  ================
 
     A stuck node also serves current reads while no member is ahead of it (:class:`Visibility`).
@@ -178,10 +180,7 @@ class HostedNode(Calls):
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
-        self._lease_queue = LeaseQueue(
-            self, self._measures.figures.lease_held.observe, config.lease_timeout, lambda: machine.holders
-        )
-        self._transactions = Transactions(self._lease_queue, address, lambda: machine.holders)
+        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
         self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
@@ -196,7 +195,6 @@ class HostedNode(Calls):
             halted=suspect is not None,
         )
         self._applied = applier.applied
-        self._row_waits = RowWaits(lambda: machine.holders, self._applied, self._transactions.why_ended)
         self._lease_page = PageWriter(config.folder, config.mode, self._applied)
         self._overdue_locks = OverdueLocks(applier.locks)
         self._agreement = Agreement(config, machine)
@@ -225,8 +223,10 @@ class HostedNode(Calls):
             deadline_clock=self._deadline_clock,
             health=self._health,
             read_lease=ReadLeaseClient(self, driver, self._lease_page),
+            hint_file=HintFile(config.folder, config.mode),
         )
         leader = leader_client.leader
+        self._transactions = Transactions(self._lease_queue, leader_client.row_locks, self._row_waits)
         self._serving = Serving(
             config,
             driver,
@@ -255,7 +255,7 @@ class HostedNode(Calls):
             config, driver, reports, applier, complete=lambda: self._note.complete, report=self.progress
         )
         self._busy = Busy(self, applier, reports, leader=leader)
-        self._delays = Delays(self._lease_queue, applier, lambda: machine.holders)
+        self._delays = Delays(self._lease_queue, applier, self._row_waits)
         self._entry_fetcher = EntryFetcher(address, driver, reports)
         self._archiver = (
             None
@@ -399,7 +399,7 @@ class HostedNode(Calls):
         """Stop hosting: hand leadership over, close all parts, and release the folder's lock. Idempotent."""
         if self._closed:
             return
-        self._closing = self._row_waits.closed = True
+        self._closing = True
         self._attempts.stop()
         self._driver.call(self._health.stop, f"process {os.getpid()} no longer hosts this node")
         self._upkeep.stop()
@@ -459,7 +459,15 @@ class HostedNode(Calls):
         report["log_time"] = self._log_time.now()
         report["prepared"] = self._pacing.prepared
         report["read_wait"] = self._slow_reads.usual_wait()
+        if self.view.role == "leader" and (waits := self._row_waits()):
+            report["row_waits"] = waits
         return report
+
+    def _row_waits(self) -> list[Wait]:
+        """Return who waits for which rows, by the leader's latest account."""
+        if self.view.role == "leader":
+            return list(islice(self._leader_client.leader.row_locks.manager.waits(), MAX_LOCKS))
+        return self._member_reports.recent().get(self.view.leader or "", {}).get("row_waits", [])
 
     def order_verification(self) -> None:
         if self._protocol.used >= VERIFY_SINCE:
@@ -568,7 +576,7 @@ class HostedNode(Calls):
         """Return whether a request, abort, snapshot or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
-        has_turns = lease_queue.holder is not None or lease_queue.wanted or lease_queue.held_back > 0
+        has_turns = lease_queue.holder is not None or lease_queue.wanted
         return waits or self._upkeep.waits or has_turns
 
     def _tick(self) -> None:
@@ -594,7 +602,6 @@ class HostedNode(Calls):
     def _tick_lease(self, tick: _Tick) -> None:
         """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
-        self._lease_queue.follow_convoys()
         overtime = self._lane.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
         if overtime is not None and holder is not None:
@@ -708,6 +715,10 @@ class HostedNode(Calls):
     @property
     def protocol_used(self) -> int:
         return self._applier.state.protocol
+
+    @property
+    def lineage(self) -> bytes:
+        return self._applier.state.base.lineage
 
     def alone(self) -> bool:
         if self.view.waiting:

@@ -11,6 +11,7 @@ from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
+from .lock_messages import Wait
 from .status_types import ApplyingStatus, ReleaseStatus
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ class MemberReport(TypedDict, total=False):
     turn: str | None  # the description of the transaction that has the turn
     turns: TurnsReport
     transactions: list[tuple[Any, ...]]
+    row_waits: list[Wait]  # from the leader
     prepared: int  # the last long entry that the member has executed up to its COMMIT
     read_wait: float | None  # the seconds that a current read usually waits if no lease answers it
 
@@ -92,6 +94,10 @@ class RaftPort(Protocol):
     @property
     def has_quorum_contact(self) -> bool:
         """Whether this member leads, and heard from a quorum so recently that no other leader can be elected yet."""
+
+    @property
+    def payload_term(self) -> int:
+        """The term of the newest entry that is not Raft's own, or a later term."""
 
     def receiving(self, peer: str) -> float:
         """Return the seconds since a peer last sent part of an incomplete message, or infinity if it never did.
@@ -135,6 +141,10 @@ class Host(Protocol):
     @property
     def protocol_used(self) -> int:
         """The cluster's protocol version, as of the applied state."""
+
+    @property
+    def lineage(self) -> bytes:
+        """The lineage of the applied state."""
 
     def alone(self) -> bool:
         """Return whether there is no other member."""

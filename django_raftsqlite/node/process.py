@@ -10,7 +10,7 @@ from typing import Any
 
 from ..common.clock import boottime, monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
-from ..sqlite.entry import Answer, Base, Fence, Result, RowClaimChange, Statement
+from ..sqlite.entry import Answer, Base, Fence, Preconditions, Result, RowClaimChange, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
@@ -23,17 +23,19 @@ from .api import (
     Author,
     Backend,
     BackendSession,
-    Blockers,
+    LeaseLost,
     Moved,
+    NeedsTrial,
     NodeConfig,
-    RowLocked,
+    Renewed,
     Urgency,
 )
 from .attach.lease_page import PageReader
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
-from .rows.row_claims import RowClaims
+from .lock_messages import ANY_TABLE, Access, LockAnswer, LockCall, Owner
+from .rows.renewals import Renewals
 from .start.clock_file import host_time
 from .status_types import NodeStatus
 from .telemetry import tracing
@@ -58,7 +60,8 @@ class ProcessNode:
         self._backends = Backends(config) if backends is None else backends
         self.request_sender = RequestSender(config, self._backends)
         self.watcher = TurnWatcher(self._backends)
-        self.row_claims = RowClaims(self.request_sender.send_claims, config.timeout)
+        self.views = self._backends.views
+        self.renewals = Renewals(self._renew_row_locks)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []
         self._log_time: LogTime | None = None
@@ -112,11 +115,12 @@ class ProcessNode:
         timeout: float,
         definitions: int | None = None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> Result:
         encode = self.request_sender.encoder(
             (statement,), None, pragmas, solo=solo, definitions=definitions, fences=fences
         )
-        outcome = self.request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout)
+        outcome = self.request_sender.settle(encode, solo=solo, deadline=monotonic() + timeout, access=access)
         if outcome.result is None:
             raise OperationalError(LOST)
         return outcome.result
@@ -129,11 +133,12 @@ class ProcessNode:
         timeout: float,
         definitions: int | None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> list[list[Answer]]:
         encode = self.request_sender.encoder(
             statements, None, {}, solo=False, definitions=definitions, groups=groups, fences=fences
         )
-        outcome = self.request_sender.settle(encode, solo=False, deadline=monotonic() + timeout)
+        outcome = self.request_sender.settle(encode, solo=False, deadline=monotonic() + timeout, access=access)
         if outcome.groups is None:
             raise OperationalError(LOST)
         return outcome.groups
@@ -243,19 +248,32 @@ class ProcessNode:
             lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
         )
 
-    def wait_for_row(
-        self, transaction: str, only: Sequence[str], waited: float, *, timeout: float
-    ) -> Blockers | None:
-        ends = monotonic() + timeout
-
-        def wait(backend: Backend, _left: float = 0.0) -> Sequence[Any] | None:
-            return backend.wait_for_row(transaction, only, waited, timeout=left(ends))
+    def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
+        def ask(backend: Backend, left: float) -> Sequence[Any]:
+            return backend.lock_rows(call, patience, timeout=left)
 
         try:
-            blockers = wait(self.backend())
+            answer = self._backends.recheck_before_read(ask(self.backend(monotonic() + timeout), timeout))
         except HostLost:  # the wait for the next host begins only now
-            blockers = self._backends.call_idempotent(wait, monotonic() + self.config.timeout)
-        return None if blockers is None else Blockers(*blockers)
+            answer = self._backends.call_idempotent(ask, monotonic() + timeout)
+        return LockAnswer.decode(answer)
+
+    def _renew_row_locks(self, owners: Sequence[Owner], term: int, seconds: float) -> Renewed:
+        return self.backend().renew_row_locks(owners, term, timeout=seconds)
+
+    def commit_write_set(
+        self,
+        statements: Sequence[Statement],
+        pragmas: Mapping[str, int],
+        *,
+        timeout: float,
+        fences: Sequence[Fence],
+        access: Access,
+        preconditions: Preconditions,
+    ) -> None:
+        sender, solo = self.request_sender, pragmas.get("foreign_keys", 1) == 0
+        encode = sender.encoder(statements, None, pragmas, solo=solo, fences=fences, preconditions=preconditions)
+        sender.settle(encode, solo=solo, deadline=monotonic() + timeout, access=access)
 
     def kept_waiting(self, transaction: str, *, sent: bool) -> float:
         request = getattr(self.request_sender.latest, "request", b"") if sent else b""
@@ -333,7 +351,7 @@ class ProcessNode:
         if self._backends.mine:
             while self.before_close:
                 self.before_close.pop()()
-            self.row_claims.close()
+            self.renewals.close()
             self.watcher.close()
             self._lease_page.close()
             self._backends.close(self._close_origins)
@@ -357,6 +375,7 @@ class Session:
         self._request_sender = request_sender
         self._session = session
         self._pragmas = pragmas
+        self.meets_locks = session.meets_locks
 
     @property
     def base(self) -> Base:
@@ -366,8 +385,8 @@ class Session:
     def claim(self) -> bytes:
         return self._session.claim
 
-    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
-        return self._session.execute(statement, movable=movable)
+    def execute(self, statement: Statement) -> Result:
+        return self._session.execute(statement)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         return self._session.repeat(statements)
@@ -392,18 +411,28 @@ class Session:
         timeout: float,
         fences: Sequence[Fence] = (),
         row_claim: RowClaimChange | None = None,
+        access: Access = ANY_TABLE,
+        preconditions: Preconditions | None = None,
     ) -> None:
         session, pragmas = self._session, self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
         encode = self._request_sender.encoder(
-            statements, session.base, pragmas, solo=solo, fences=fences, row_claim=row_claim
+            statements,
+            session.base,
+            pragmas,
+            solo=solo,
+            fences=fences,
+            row_claim=row_claim,
+            preconditions=preconditions,
         )
         try:
             self._request_sender.settle(
-                encode, solo=solo, deadline=monotonic() + timeout, session=session, fenced=bool(fences)
+                encode, solo=solo, deadline=monotonic() + timeout, session=session, fenced=bool(fences), access=access
             )
-        except (StatementError, RowLocked, Moved):
+        except (StatementError, Moved):
             raise
+        except NeedsTrial:
+            raise LeaseLost("another transaction got row locks meanwhile") from None
         except BaseException:
             session.rollback()  # ends the session, even if the COMMIT never reached it
             raise

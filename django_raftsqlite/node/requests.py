@@ -6,6 +6,7 @@ import threading
 from typing import Protocol
 
 from ..sqlite.entry import Item, ItemKind, Outcome, RequestId, SeenChanges, with_seen
+from .lock_messages import ANY_TABLE
 from .threads import Latch
 
 Settlement = Outcome | Exception
@@ -51,10 +52,11 @@ class Request:
     - ``sent`` says whether the request may have gone to a leader, through this host or an earlier one. While ``sent``
       is false, the request was certainly not executed.
     - ``seen`` is a digest of the changes that the transaction made on scratch.
+    - ``access`` is what the request needs of the lock manager.
     - ``solo`` means that the request needs a log entry of its own.
     """
 
-    __slots__ = ("id", "kind", "lease", "parts_left", "payload", "pieces", "seen", "sent", "solo")
+    __slots__ = ("access", "id", "kind", "lease", "parts_left", "payload", "pieces", "seen", "sent", "solo")
 
     def __init__(
         self,
@@ -76,6 +78,7 @@ class Request:
         self.lease = lease
         self.sent = sent
         self.seen: SeenChanges | None = None
+        self.access = ANY_TABLE
 
     @property
     def item(self) -> Item:

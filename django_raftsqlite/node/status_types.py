@@ -157,7 +157,7 @@ class HostStatus(TypedDict):
 
 
 class TransactionStatus(TypedDict):
-    """A transaction that holds the write lease or waits for it."""
+    """A transaction that holds or awaits the write lease or row locks."""
 
     node: str
     id: str
@@ -276,6 +276,15 @@ class AwaitedStatus(TypedDict):
     waiting: int
 
 
+class RowWaitStatus(TypedDict):
+    """A transaction that waits for another's lock. ``row`` is the row's id, if its primary key is an integer."""
+
+    waiter: str
+    holder: str
+    table: str
+    row: int | None
+
+
 class WriteLockStatus(TypedDict):
     """The share of the last minute for which the write lock was ``held``, and the transactions that wait now."""
 
@@ -324,6 +333,7 @@ class NodeStatus(NodeMeasures):
     host: HostStatus
     lease: str | None
     write_lock: NotRequired[WriteLockStatus]
+    row_waits: NotRequired[list[RowWaitStatus]]
     waiting: int
     queue: list[str]
     transactions: list[TransactionStatus]

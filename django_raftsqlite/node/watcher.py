@@ -13,7 +13,6 @@ from ..common.clock import monotonic
 from ..common.interruptions import Condition, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import OperationalError
-from .api import BriefCode
 from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
@@ -33,7 +32,6 @@ class TurnWatcher:
 
     def __init__(self, backends: Backends) -> None:
         self.id = ""
-        self.brief: dict[tuple[str, str], BriefCode] = {}
         self._backends = backends
         self._mutex = Condition()
         self._watched: dict[str, tuple[Callable[[], object], float]] = {}  # with the time at which polls begin

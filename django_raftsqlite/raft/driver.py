@@ -308,6 +308,13 @@ class RaftDriver:
         """The index of the newest entry that is not internal to Raft; 0 if none, 2**62 if the log is closed."""
         return self._query_log(lambda log: log.newest_payload, 2**62)
 
+    @property
+    def payload_term(self) -> int:
+        """The term of the newest entry that is not Raft's own, or a later term if that entry is truncated."""
+        return self._query_log(
+            lambda log: log.term_at(max(self.newest_payload, log.first_index)) or self.term, self.term
+        )
+
     def index_beyond(self, size: int) -> int:
         """Return the index at which to truncate the log to free about ``size`` bytes; 0 if the log is closed."""
         return self._query_log(lambda log: log.index_beyond(size), 0)

@@ -8,6 +8,7 @@ The parts are listed in import order. Each part may import only from parts with 
    - ``errors`` distinguishes the error of a statement from a fault of the node.
    - ``forking`` keeps a forked child from using the SQLite state of its parent.
    - ``free_space`` measures disk space and chooses the folder for SQLite's temporary files.
+   - ``lock_modes`` defines the modes and keys of row locks.
    - ``matcher`` is the helper process that runs slow regular expression searches.
    - ``service_tables`` has all that the core knows about the tables of the services.
    - ``tables`` reads and writes the internal tables in the database file.

@@ -97,7 +97,7 @@ class NewIds(NamedTuple):
 
 
 class RowLock(NamedTuple):
-    """A lock on a row, a unique value or a whole table, or a request for one. See :mod:`~.replay.row_locks`."""
+    """A lock on a row, a unique value or a whole table, or a request for one. See :mod:`~.lock_modes`."""
 
     table: str
     key: int
@@ -121,34 +121,39 @@ class Pinned(NamedTuple):
     one_by_one: bool = False
 
 
-class RowNames(NamedTuple):
-    """Some rows of a table, by their primary keys. ``columns`` may name one of the table's foreign keys."""
+class Candidates(NamedTuple):
+    """The rows among which a SELECT with SKIP LOCKED chooses the free ones, from ``offset`` on and up to ``limit``.
 
-    table: str
-    keys: Sequence[Sequence[SQLiteValue]]
-    columns: Sequence[str] = ()
+    For each row of the result, ``names`` has the alias and primary key of each table's row that it would lock.
+    """
+
+    names: Sequence[Sequence[tuple[str, Row]]]
+    offset: int
+    limit: int | None
 
 
 class Footprint(NamedTuple):
-    """The locks that a statement needs, a digest of its changes, and the way to repeat it after a pause.
+    """The locks that a statement needs, and the way to repeat it after others have committed.
 
+    - ``references`` has the foreign keys that it set or cleared: the child's table and lock key, the foreign key's
+      number, and the parent's table and lock key, which is None if there is no parent now.
     - ``pinned`` is the statement that can replace it, if there is one.
-    - ``quick`` means that ``pinned``, or nothing if that is None, makes the same changes as long as the ``existing``
-      rows are unchanged. ``referring`` then holds the rows that got a reference to a parent.
+    - ``quick`` means that ``pinned``, or nothing if that is None, makes the same changes as long as its ``rows`` are
+      unchanged. Those have a table, a primary key, and the hash that the write left, or None if they are only locked.
+    - ``digest`` is a hash of the changes of any other write.
     - ``doubt`` says why the statement might give another result although its locks were held.
     - ``abridged`` means that the statement has locked tables only because nobody asked for its many rows.
-    - ``written`` has the table, key and hash of each row that a quick write left. A deleted row's hash is empty.
     """
 
     locks: Sequence[RowLock] = ()
-    digest: bytes = b""
+    references: Sequence[tuple[str, int, int, str, int | None]] = ()
     pinned: Pinned | None = None
+    candidates: Candidates | None = None
     quick: bool = False
-    existing: Sequence[RowNames] = ()
-    referring: Sequence[RowNames] = ()
+    rows: Sequence[tuple[str, Row, int | None]] = ()
+    digest: bytes = b""
     doubt: str = ""
     abridged: bool = False
-    written: Sequence[tuple[str, Sequence[SQLiteValue], bytes]] = ()
 
 
 @dataclass(slots=True)
@@ -183,7 +188,7 @@ class Status(enum.IntEnum):
     INCOMPLETE = 5  # Some parts of the request are missing. The request was certainly not executed.
     FENCED = 6  # The lock that guards the write is no longer held. No changes are kept.
     ABORTED = 7  # No member could apply the request, so the cluster aborted it. No changes are kept.
-    NEEDS_TRIAL = 8  # A direct write could have met a row lock. It was not executed.
+    NEEDS_TRIAL = 8  # The request could have met a row lock. It was not executed.
 
 
 @dataclass(slots=True)
@@ -247,6 +252,34 @@ class RowClaimChange(NamedTuple):
     keep: bool
 
 
+class CheckedRows(NamedTuple):
+    """A transaction's locked rows in one table, which ``select`` finds by their ``keys``.
+
+    ``definition`` is a hash of the table's SQL. ``before`` and ``after`` are hashes of the rows, without and with the
+    transaction. ``after`` is None if it need not be compared.
+    """
+
+    table: str
+    definition: int
+    select: str
+    keys: Sequence[Row]
+    before: int
+    after: int | None
+
+
+class Preconditions(NamedTuple):
+    """What must hold for a write set to be applied. See :mod:`~.replay.write_sets`.
+
+    ``owner`` has held the row locks ``since`` a log index. ``definitions`` counts the schema changes that it saw.
+    """
+
+    owner: str
+    since: int
+    lineage: bytes
+    definitions: int
+    tables: Sequence[CheckedRows]
+
+
 class Statements(Protocol):
     """An ordered collection of statements that can be iterated more than once."""
 
@@ -260,6 +293,7 @@ class Transaction:
     """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
     - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
+    - ``preconditions`` is set for a write set, which needs no base (since ``LOCK_MANAGER_SINCE``).
     - ``definitions`` is set for a direct write: the count of schema changes (see :class:`~.tables.State`) when the
       write was judged safe without a trial. The write is not applied if the count has changed since.
     - ``pragmas`` holds the connection's pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``.
@@ -282,6 +316,12 @@ class Transaction:
     groups: Sequence[int] = ()
     fences: Sequence[Fence] = ()
     row_claim: RowClaimChange | None = None
+    preconditions: Preconditions | None = None
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the statements have not run anywhere before."""
+        return self.base is None and self.preconditions is None
 
 
 class ItemKind(enum.IntEnum):
@@ -299,6 +339,8 @@ class ItemKind(enum.IntEnum):
     LINEAGE = 10
     SEEN = 11
     LOCK = 12
+    REFUSAL = 13
+    LOCK_STATE = 14
     RESTORE = 20
     BEGIN_ARCHIVE = 21
     CLAIM_BACKUP = 22
@@ -322,6 +364,8 @@ SINCE = {
     ItemKind.LEAVE_ARCHIVE: protocols.LEAVE_ARCHIVE_SINCE,
     ItemKind.LOCK: protocols.LOCKS_SINCE,
     ItemKind.ABORT: protocols.MOTIONS_SINCE,
+    ItemKind.REFUSAL: protocols.LOCK_MANAGER_SINCE,
+    ItemKind.LOCK_STATE: protocols.LOCK_MANAGER_SINCE,
 }
 """The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
 
@@ -339,6 +383,8 @@ class Item(NamedTuple):
     - LINEAGE: the new lineage (16 bytes).
     - SEEN: a transaction wrapped by :func:`with_seen`.
     - LOCK: an encoded :class:`~.replay.locks.LoggedLockRequest`.
+    - REFUSAL: the id of a :class:`~.replay.write_sets.RefusedRequest`.
+    - LOCK_STATE: see :func:`~.replay.write_sets.lock_state_item`.
     - RESTORE: an encoded :class:`~.replay.restoring.Restore`.
     - LEAVE_ARCHIVE: the name of the old archive, the name of the new archive, and the last index (8 bytes) up to
       which the old archive holds this cluster's entries.
@@ -402,13 +448,10 @@ def statement_to_builtins(statement: Statement) -> tuple[Any, ...]:
 
 def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
     """Return the fields that precede the statements in an encoded transaction, as built-in types."""
-    optional: tuple[Any, ...] = () if transaction.definitions is None else (transaction.definitions,)
-    if transaction.groups or transaction.fences or transaction.row_claim:
-        optional = transaction.definitions, tuple(transaction.groups)  # older versions have neither field
-    if transaction.fences or transaction.row_claim:
-        optional = *optional, tuple(transaction.fences)
-    if transaction.row_claim:
-        optional = *optional, transaction.row_claim
+    optional: list[Any] = [transaction.definitions, tuple(transaction.groups), tuple(transaction.fences)]
+    optional += transaction.row_claim, transaction.preconditions
+    while optional and optional[-1] in (None, ()):  # older versions lack these fields
+        optional.pop()
     return (
         transaction.request.origin,
         transaction.request.sequence,
@@ -429,6 +472,9 @@ def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
     if transaction.row_claim is not None:
         transaction.row_claim = RowClaimChange(*transaction.row_claim)
+    if transaction.preconditions is not None:
+        *fields, tables = optional[-1]
+        transaction.preconditions = Preconditions._make([*fields, [*map(CheckedRows._make, tables)]])
     if transaction.groups and (min(transaction.groups) < 1 or sum(transaction.groups) != len(statements)):
         raise ValueError(f"{len(statements)} statements do not match the group sizes {transaction.groups}")
     return transaction

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from traceback import walk_tb
 from types import TracebackType
+from typing import Any
 
 import apsw
 
@@ -19,7 +21,11 @@ class StatementError(Exception):
     ``code`` is SQLite's extended result code, or 0 if the error is not SQLite's, as when a parameter cannot be bound.
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
     ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
+
+    If a write has collided with a row in a dry run, the error stands only once the caller has got the ``locks``.
     """
+
+    locks: Sequence[Any] = ()
 
     def __init__(self, code: int, message: str, kind: str = "sqlite") -> None:
         super().__init__(message)

@@ -58,7 +58,7 @@ class LaterWrites:
 
     The request is item ``position`` of the log entry ``entry``. ``state`` is the state before that entry.
 
-    - ``lost`` counts writes that would fail as conflicts, because their base or schema would never exist.
+    - ``lost`` counts writes that would fail as conflicts, because their base, rows or schema might never exist.
     - ``renumbered`` counts autocommit inserts that could get other ids than they returned to the application.
     - ``rerun`` counts all other writes, which would run without the request's changes and could get other results.
 
@@ -129,7 +129,9 @@ class LaterWrites:
                 unpacker = msgpack.Unpacker(strict_map_key=False, unicode_errors="surrogatepass")
                 unpacker.feed(part.data)
                 head = [unpacker.unpack() for _ in range(unpacker.read_array_header() - 1)]
-                self._heads[RequestId(part.request.origin, part.sequence)] = make_transaction(head[:7], ())
+                self._heads[RequestId(part.request.origin, part.sequence)] = make_transaction(
+                    [*head[:7], (), *head[8:]] if head[7:] else head, ()
+                )
         return None, None
 
     def _is_new(self, request: RequestId) -> bool:
@@ -147,7 +149,7 @@ class LaterWrites:
         if base is not None:
             newer = base.lineage != self._base.lineage or base.version > self._base.version
             return self.lost if newer and base.last not in self._earlier else self.rerun
-        if (transaction.definitions or 0) > self._definitions:
+        if transaction.preconditions or (transaction.definitions or 0) > self._definitions:
             return self.lost
         return self.renumbered if self._returns_other_ids(transaction) else self.rerun
 

@@ -13,9 +13,9 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, Unavailable
-from django_raftsqlite.node import reopening
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.node.start import reopening
 from django_raftsqlite.raft.storage.flatfile import FlatFile
 from django_raftsqlite.raft.storage.log import HEADROOM, LogFault, RaftLog
 from tests.support.nodes import eventually, read, write

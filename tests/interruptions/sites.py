@@ -19,12 +19,10 @@ from django.db.models.functions import Now
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.dbapi.errors import borrowed
-from django_raftsqlite.dbapi.settling.pace import Pace
+from django_raftsqlite.dbapi.locking.pace import Pace
 from django_raftsqlite.node.api import Urgency
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.replay.row_locks import read_holders
 from tests.support.deadlines import scaled
 
 from .models import Item
@@ -113,6 +111,8 @@ class Site:
                 self.holder.executescript(f"BEGIN; UPDATE item SET open = open WHERE id = {HELD}")
                 self.holder.transaction.step_aside(Urgency.NOW)
                 self._beside.append(self._pool.submit(self._release_row))
+            if phase in {"pause", "return"}:
+                self.connection.connection.transaction._has_no_view = True  # so it runs as a long job does
             step("write", self._write)
             if phase == "wait":
                 watched(lambda: self.items.filter(pk=HELD).update(count=0))
@@ -147,12 +147,8 @@ class Site:
             self.visitor.executescript("BEGIN; INSERT INTO visit (n) VALUES (1) RETURNING id; COMMIT")
 
     def _release_row(self) -> None:
-        until("the job waits", lambda: self._is_over or any(each.wanted for each in self._holders().values()))
+        until("the job waits", lambda: self._is_over or self.host.status()["row_waits"])
         self.holder.commit()
-
-    def _holders(self) -> dict:
-        with borrowed(self.host.readers) as reader:
-            return read_holders(reader)
 
     def check(self, phase: str, *, failed: bool) -> None:
         """Assert that nobody was harmed, that nothing is held, and that the job is whole or absent. Then undo it."""
@@ -166,7 +162,7 @@ class Site:
             until("no attempt is left", lambda: not len(backend._requests))
         else:
             until("no turn is left", lambda: not self.host.status()["transactions"])
-        until("no row lock is left", lambda: not self._holders())
+        until("no row lock is left", lambda: not self.host.status()["transactions"])
         until("no request is left", lambda: not self.node.origin._open)
         self.visitor.execute("DELETE FROM visit")
         self._pool.submit(self._visit).result(scaled(10))

@@ -24,14 +24,15 @@ def main() -> int:
     parser.add_argument("--twice", action="store_true", help="test the test: compare PostgreSQL with itself")
     parser.add_argument("--compatibility", action="store_true", help="in the PostgreSQL setup")
     parser.add_argument("--busy", action="store_true", help="with loops that step aside after every statement")
+    parser.add_argument("--crowd", action="store_true", help="with 30 clients in each schedule")
     options = parser.parse_args()
     counts: Counter[str] = Counter(schedules=0, equal=0, unexplained=0)
     with ExitStack() as stack:
         stack.callback(lambda: print(", ".join(f"{name}: {count}" for name, count in counts.items())))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oracle-")))
-        postgresql = Postgresql(stack, compatibility=options.compatibility)
+        postgresql = Postgresql(stack, compatibility=options.compatibility, crowd=options.crowd)
         chosen = setups.POSTGRESQL if options.compatibility else {"isolation_level": "read committed"}
-        tested = postgresql if options.twice else Cluster(stack, folder, **chosen)
+        tested = postgresql if options.twice else Cluster(stack, folder, crowd=options.crowd, **chosen)
         tested.busy = postgresql.busy = options.busy
         for seed in options.seed or range(options.start, options.start + options.seeds):
             trace = (run_busy_schedule if options.busy and not options.twice else run_schedule)(tested, seed)

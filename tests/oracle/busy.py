@@ -15,24 +15,18 @@ from django.db.models import F
 
 from django_raftsqlite import TransactionConflict
 from django_raftsqlite.dbapi import cooperative, read_committed
-from django_raftsqlite.dbapi.script import Step
-from django_raftsqlite.dbapi.settling import merging, parts
-from django_raftsqlite.node.rows import row_waits
-from django_raftsqlite.sqlite.replay import row_locks
-from django_raftsqlite.sqlite.trial import locking, touched_rows
+from django_raftsqlite.dbapi.locking import merging, pace, write_set
+from django_raftsqlite.node.rows import lock_manager, lock_table
+from django_raftsqlite.sqlite.sql.direct_writes import Schema
+from django_raftsqlite.sqlite.trial import touched_rows
 
 from .models import Product
 
-_same = Step.same
 FAULTS = {
-    "a return skips its check": (
-        Step,
-        "same",
-        lambda step, outcome: isinstance(step, parts.SettledPart) or _same(step, outcome),
-    ),
-    "a COMMIT forgets its parents": (locking.Locking, "refers_from", lambda *_: None),
+    "apply skips its check": (write_set.WriteSet, "read_before", lambda *_: []),
+    "a COMMIT forgets its parents": (write_set.WriteSet, "parents", lambda _: []),
     "merged statements go by rowid": (
-        parts,
+        write_set,
         "merged",
         lambda writes: merging.merged(sorted(writes, key=lambda write: (write[1][:4], str(write[1].values[0])))),
     ),
@@ -45,13 +39,15 @@ def lower_limits(seed: int, fault: str | None) -> None:
     """Choose this process's limits for a seed."""
     random = Random(f"limits {seed}")
     changes = [
-        (parts, "FREEZE_AT", random.choice([1, 3, 500])),
+        (write_set, "MERGE_AT", random.choice([1, 3, 500])),
         (merging, "MAX_ROWS", random.choice([2, 100])),
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
         (cooperative, "WORK_UNIT", random.choice([1, 100])),
         (read_committed, "JOB_WORK", 1),
-        (row_locks, "MAX_KEYS", random.choice([1, 1000])),
-        (row_waits, "DEADLOCK_SECONDS", 0.05),
+        (lock_table, "INDEXED_KEYS", random.choice([1, 1000])),
+        (lock_table, "REMEMBERED_KEYS", random.choice([1, 1000])),
+        (pace.Pace, "wants_lease", random.random() < 0.6),
+        (lock_manager, "DEADLOCK_SECONDS", 0.05),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:
@@ -62,8 +58,9 @@ def step_aside() -> None:
     """Let the open transaction, if any, step aside as it does when writers have waited for long enough."""
     driver = connection.connection
     with driver.lock:
-        if driver.transaction is not None:
-            driver.transaction._pause_if_certain()
+        if driver.transaction is not None and driver.transaction.lost is None:
+            with driver.transaction._mutex:
+                driver.transaction._yield_if_certain()
 
 
 def hold(seed: int) -> None:
@@ -83,7 +80,7 @@ def hold(seed: int) -> None:
 def intrude(seed: int) -> None:
     """Change a product as if its lock had been lost."""
     random = Random(f"intrude {seed}")
-    with mock.patch.object(locking.Locking, "_blocker", lambda *_: None):
+    with mock.patch.object(Schema, "table_locks", lambda *_: ()):
         Product.objects.filter(pk=random.randint(1, 3)).update(**{random.choice(["label", "amount"]): 77})
 
 

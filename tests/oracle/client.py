@@ -19,6 +19,7 @@ from django.core.exceptions import ObjectDoesNotExist
 from django.db import Error, IntegrityError, connection, transaction
 
 from django_raftsqlite import LeaseTimeout, TransactionConflict
+from tests.support.row_locks import ask_manager
 
 DEADLOCK = "deadlock"
 LOCKED = "lock not available"
@@ -30,14 +31,6 @@ _ORPHANS = " UNION ".join(
     f"SELECT 1 FROM oracle_{table} WHERE product_id > 0 AND product_id NOT IN (SELECT id FROM oracle_product)"
     for table in ("order", "voucher", "product_tags")
 )
-_LOCKED_PARENT = """
-SELECT product_id FROM (
-    SELECT xmin, cmin, product_id FROM oracle_order UNION ALL SELECT xmin, cmin, product_id FROM oracle_voucher
-    UNION ALL SELECT xmin, cmin, product_id FROM oracle_product_tags
-) AS child (writer, command, product_id)
-WHERE pg_xact_status(writer::text::xid8) = 'in progress' AND product_id IN (SELECT id FROM oracle_product)
-AND product_id NOT IN (SELECT id FROM oracle_product FOR KEY SHARE SKIP LOCKED) ORDER BY command::text::int LIMIT 1
-"""
 
 
 class Imitation(Enum):
@@ -49,7 +42,6 @@ class Imitation(Enum):
     DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
     AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
-    PARENTS_STAY_FREE = "waits for one parent row does not lock the others"
     KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
     SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
 
@@ -115,6 +107,17 @@ class Client:
             cursor.execute(sql)
             return cursor.fetchone()[0]
 
+    def wait_for_graph(self) -> dict[str, list[str]] | None:
+        """Return for whom each client with locks or a request waits, if this process hosts the leader."""
+
+        def graph(manager: Any) -> Any:
+            holders = [*manager._holders.values(), *manager.revoked]
+            waits = {each.owner.thread: [b.owner.thread for b in manager._blockers(each)] for each in holders}
+            return waits if manager.term and len(waits) == len(holders) and not manager.revoked else None
+
+        connection.ensure_connection()
+        return ask_manager(connection.connection.node.backend(), graph)
+
     def run(self, seed: int, number: int, imitations: tuple[Imitation, ...], busy: bool) -> Report:
         """Run a program, and return the last report."""
         from .operations import program
@@ -164,8 +167,6 @@ class Client:
         self._pause("COMMIT")
         if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and connection.connection.execute(_ORPHANS).fetchall():
             raise IntegrityError("foreign key")
-        if Imitation.PARENTS_STAY_FREE in self._imitations:
-            _await_parents()
         commit()
 
     def _execute_and_step_aside(self, *arguments: Any) -> Any:
@@ -229,28 +230,6 @@ class Client:
         self._take_messages()
         answers, self._answers = self._answers, []
         return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
-
-
-def _await_parents() -> None:
-    """Wait for one locked parent at a time, without keeping any, until the foreign keys can be checked at once."""
-
-    def undone(*statements: str) -> Any:
-        send = connection.wrap_database_errors(connection.connection.execute)
-        send("SAVEPOINT parents")
-        try:
-            return [send(each) for each in statements][-1]
-        finally:
-            send("ROLLBACK TO parents")
-
-    while parent := undone(_LOCKED_PARENT).fetchone():
-        try:
-            undone("SET LOCAL lock_timeout = 1", "SET CONSTRAINTS ALL IMMEDIATE")
-        except Error as error:
-            if _kind(error) != LOCKED:
-                raise
-            undone(f"SELECT 1 FROM oracle_product WHERE id = {parent[0]} FOR KEY SHARE")
-        else:
-            return
 
 
 def _keeps_its_product(sql: str, parameters: Any) -> bool:

@@ -6,17 +6,15 @@ import multiprocessing
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any
 
-import apsw
 import networkx
 import psutil
 import psycopg
 
-from django_raftsqlite.sqlite.replay import row_locks
 from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
@@ -24,13 +22,17 @@ from tests.support.postgresql import running_postgresql
 from .client import RESTART, RETRY, Imitation, Report, serve
 
 CLIENTS = "ABCDE"
+MORE_CLIENTS = "abcdefghijklmnopqrstuvwxy"
+OBSERVERS = "123"
+"""A thread in each host, which looks at its lock manager."""
 POLL_SECONDS = 0.01
 
 
 class Database(ABC):
     """A database with the shop's tables, and a client for each letter of CLIENTS. ``stack`` closes all of it."""
 
-    def __init__(self, stack: ExitStack, *, compatibility: bool) -> None:
+    def __init__(self, stack: ExitStack, *, compatibility: bool, crowd: bool) -> None:
+        self.crowd = MORE_CLIENTS * crowd
         self._stack = stack
         self._compatibility = compatibility
         self._pipes: dict[str, Connection] = {}
@@ -84,38 +86,28 @@ class Database(ABC):
 class Cluster(Database):
     """Three nodes. A and B are threads of one host process, C and D host the others, and E is attached to D."""
 
-    def __init__(self, stack: ExitStack, folder: Path, **options: Any) -> None:
-        super().__init__(stack, compatibility="compatibility" in options)
+    def __init__(self, stack: ExitStack, folder: Path, *, crowd: bool = False, **options: Any) -> None:
+        super().__init__(stack, compatibility="compatibility" in options, crowd=crowd)
         peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
         options = {"peers": peers, "secret": "s" * 32, "timeout": scaled(20), "election_timeout": 3, **options}
         nodes = [
             {"ENGINE": "django_raftsqlite", "NAME": folder / f"{n}.sqlite3", "OPTIONS": {"node": peer, **options}}
             for n, peer in enumerate(peers)
         ]
-        for node, clients in zip(nodes, ("AB", "C", "D"), strict=True):
-            self._start_process(node, clients)
+        for number, clients in enumerate(("AB1", "C2", "D3")):
+            self._start_process(nodes[number], clients + self.crowd[number::4])
         self.ask("ACD", "query", "SELECT 1")
-        self._start_process(nodes[-1], "E")
+        self._start_process(nodes[-1], "E" + self.crowd[3::4])
         self.ask("E", "create_tables")
-        self._files = [
-            stack.enter_context(closing(apsw.Connection(str(node["NAME"]), apsw.SQLITE_OPEN_READONLY)))
-            for node in nodes
-        ]
-        for file in self._files:
-            file.set_busy_timeout(5000)
 
     def __str__(self) -> str:
-        return "\n".join(f"{file.filename} has {row_locks.read_holders(file)}" for file in self._files)
+        return str(self.ask(OBSERVERS, "wait_for_graph"))
 
     def _all_wait(self, clients: set[str]) -> bool:
-        holders, *others = map(row_locks.read_holders, self._files)
-        waits = {
-            holder.thread: [holders[other].thread for other in row_locks.waits_for(holders, name)]
-            for name, holder in holders.items()
-        }
-        # A node may lag, and the release after a ROLLBACK may still be on its way.
+        waits = next(filter(None, self.ask(OBSERVERS, "wait_for_graph")), {})
+        # The release after a ROLLBACK may still be on its way.
         active = clients | {name for name, report in self.reports.items() if report.in_transaction}
-        current = all(each == holders for each in others) and len(waits) == len(holders) and waits.keys() <= active
+        current = waits.keys() <= active
         return current and all(map(waits.get, clients)) and not _deadlocked(waits)
 
 
@@ -131,14 +123,14 @@ class Postgresql(Database):
         "-c deadlock_timeout=1h -c synchronous_commit=off -c enable_seqscan=off -c enable_bitmapscan=off -c jit=off"
     )
 
-    def __init__(self, stack: ExitStack, *, compatibility: bool = False) -> None:
-        super().__init__(stack, compatibility=compatibility)
+    def __init__(self, stack: ExitStack, *, compatibility: bool = False, crowd: bool = False) -> None:
+        super().__init__(stack, compatibility=compatibility, crowd=crowd)
         database = stack.enter_context(running_postgresql()).new_database()
         login = {key: database[key.upper()] for key in ("host", "port", "user", "password")}
         self._observer = stack.enter_context(psycopg.connect(dbname=database["NAME"], autocommit=True, **login))
-        self._start_process({**database, "OPTIONS": {"options": self._OPTIONS}}, CLIENTS)
-        pids = self.ask(CLIENTS, "query", "SELECT pg_backend_pid()")
-        self._sessions = dict(zip(CLIENTS, map(psutil.Process, pids), strict=True))
+        self._start_process({**database, "OPTIONS": {"options": self._OPTIONS}}, clients := CLIENTS + self.crowd)
+        pids = self.ask(clients, "query", "SELECT pg_backend_pid()")
+        self._sessions = dict(zip(clients, map(psutil.Process, pids), strict=True))
         self.ask("A", "create_tables")
 
     def step(self, client: str, waiting: Sequence[str], victims: Sequence[str]) -> dict[str, Report]:
@@ -217,4 +209,9 @@ def has_many_rows(sql: str) -> bool:
 
 def _deadlocked(waits: Mapping[str, Collection[str]]) -> set[str]:
     """Return the clients that wait in a circle."""
-    return {name for circle in networkx.simple_cycles(networkx.DiGraph(waits)) for name in circle}
+    return {
+        name
+        for circle in networkx.strongly_connected_components(networkx.DiGraph(waits))
+        if len(circle) > 1
+        for name in circle
+    }

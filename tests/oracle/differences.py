@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import combinations, permutations, product
+from itertools import combinations, islice, permutations, product
 
 from .client import Imitation
 from .databases import Postgresql, has_many_rows
@@ -41,7 +41,6 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
         Imitation.FREES_UNMATCHED: any(name not in step.reports for name in step.waiting),
         Imitation.LOSES_ITS_PLACE: any(name in step.reports for name in step.waiting)
         and any(name not in step.reports and has_many_rows(step.running[name]) for name in step.waiting),
-        Imitation.PARENTS_STAY_FREE: sql == "COMMIT" and step.client not in step.reports,
         Imitation.DEADLOCK_ENDS_ALL: bool(step.victims),
         Imitation.AUTOCOMMIT_RETRIES: bool(step.waiting),
         Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith('DELETE FROM "oracle_product" '),
@@ -56,13 +55,21 @@ def _closest(ours: Trace, postgresql: Postgresql, seed: int, imitations: tuple[I
     run = partial(run_schedule, postgresql, seed, imitations)
     best, orders = run(None, victims), {}
     for place, step in enumerate(ours.steps):
-        for order, ranking in list(product(permutations(step.waiting), permutations(step.victims)))[1:]:
+        for order, ranking in islice(product(_orders(step), islice(permutations(step.victims), 6)), 1, None):
             if best == ours or place > ours.agreement(best):
                 return best
             other = run({**orders, place: order}, {**victims, place: ranking})
             if ours.agreement(other) > ours.agreement(best):
                 best, orders[place], victims[place] = other, order, ranking
     return best
+
+
+def _orders(step: Step) -> list[Sequence[str]]:
+    """Return the orders in which a step's waiters may have run. In a crowd, only those vary that have ended."""
+    racing = step.waiting if len(step.waiting) < 4 else [name for name in step.waiting if name in step.reports]
+    others = [name for name in step.waiting if name not in racing]
+    orders = ((*order, *others) for order in islice(permutations(racing), 24))
+    return list(dict.fromkeys([tuple(step.waiting), *orders]))
 
 
 def _describe(seed: int, ours: Trace, theirs: Trace) -> str:

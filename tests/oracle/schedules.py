@@ -64,7 +64,7 @@ def run_schedule(
 ) -> Trace:
     """Run a seed. For some steps, ``orders`` and ``victims`` decide what PostgreSQL leaves to chance."""
     random = Random(seed)
-    clients = random.sample(CLIENTS, random.randint(2, 4))
+    clients = [*CLIENTS, *database.crowd] if database.crowd else random.sample(CLIENTS, random.randint(2, 4))
     database.imitations = imitations
     database.ask(clients[0], "reset")
     reports, steps, waiting = database.reports, [], []

@@ -34,7 +34,7 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
 
 
 FOUND_BY = {
-    "a return skips its check": 0,
+    "apply skips its check": 0,
     "a COMMIT forgets its parents": 12,
     "merged statements go by rowid": 6,
 }

@@ -9,7 +9,6 @@ from decimal import Decimal
 from itertools import count, pairwise
 from typing import Any
 
-import apsw
 import pytest
 from django.apps.registry import Apps
 from django.core.exceptions import ValidationError
@@ -17,7 +16,6 @@ from django.db import DatabaseError, NotSupportedError, connection, connections,
 from django.db.models import CheckConstraint, Deferrable, F, Q, UniqueConstraint
 from django.db.models.functions import Abs, Lower
 
-from django_raftsqlite.sqlite.replay import row_locks
 from tests.process.cluster import wait_until
 
 from .databases import Databases, as_default
@@ -173,9 +171,7 @@ def test_an_insert_waits_for_an_uncommitted_row_with_equal_nulls(
 
     def is_waiting() -> bool:
         if connection.vendor == "sqlite":
-            with closing(apsw.Connection(str(connection.settings_dict["NAME"]), apsw.SQLITE_OPEN_READONLY)) as file:
-                holders = row_locks.read_holders(file)
-            return any(row_locks.waits_for(holders, name) for name in holders)
+            return bool(connection.connection.node.status()["row_waits"])
         with connection.cursor() as cursor:
             cursor.execute("SELECT 1 FROM pg_locks WHERE NOT granted")
             return bool(cursor.fetchall())

@@ -11,6 +11,7 @@ from django_raftsqlite.raft.members import Members
 from django_raftsqlite.raft.storage.log import CONFIGURATION
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
+from .exclusion import MutualExclusion
 from .restores import Rows
 from .world import Violation
 
@@ -50,6 +51,7 @@ class Checks:
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
+        self.exclusion = MutualExclusion(simulation.world)
         self.leaders: dict[int, str] = {}
         self.entries: dict[int, tuple[int, bytes]] = {}
         self.payloads: dict[int, bytes] = {}
@@ -75,6 +77,7 @@ class Checks:
 
     def look(self, machine: Machine) -> None:
         """Check the invariants of a machine's host. The simulation calls this method after each step of the host."""
+        self.exclusion.check()
         host = machine.host
         if host is None:
             return

@@ -104,11 +104,11 @@ class GuestBackend:
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         return self._call(lambda: self._host.wait_for_entry(index, timeout=timeout))
 
-    def wait_for_row(self, *arguments: Any, timeout: float) -> Any:
-        return self._call(lambda: self._host.wait_for_row(*arguments, timeout=timeout))
+    def lock_rows(self, *arguments: Any, timeout: float) -> Any:
+        return self._call(lambda: self._host.lock_rows(*arguments, timeout=timeout))
 
-    def execute_claims(self, requests: Any, *, timeout: float) -> Any:
-        return self._call(lambda: self._host.execute_claims([*map(_copy, requests)], timeout=timeout))
+    def renew_row_locks(self, *arguments: Any, timeout: float) -> Any:
+        return self._call(lambda: self._host.renew_row_locks(*arguments, timeout=timeout))
 
     def end_transaction(self, name: str, by: str, *, timeout: float) -> str:
         return self._call(lambda: self._host.end_transaction(name, by, timeout=timeout))
@@ -136,6 +136,7 @@ class GuestSession:
         self._dropped = False
         self.base = session.base
         self.claim = session.claim
+        self.meets_locks = session.meets_locks
         self._in_transaction = True
         guest.sessions[self] = None
 
@@ -165,8 +166,8 @@ class GuestSession:
         if not self._serving and process is not None and process.alive and self._machine.host is self._host:
             self._machine.world.spawn(process, self._session.rollback, "drop")
 
-    def execute(self, statement: Any, *, movable: bool = False) -> Any:
-        result = self._call(lambda: self._session.execute(statement, movable=movable))
+    def execute(self, statement: Any) -> Any:
+        result = self._call(lambda: self._session.execute(statement))
         self._in_transaction = self._session.in_transaction
         return result
 

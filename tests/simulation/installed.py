@@ -20,7 +20,6 @@ import pysyncobj.syncobj as library
 from django_raftsqlite.common import disks, files, interruptions, priority
 from django_raftsqlite.dbapi import cooperative, transaction
 from django_raftsqlite.dbapi.connection import Connection
-from django_raftsqlite.dbapi.waiting import gaps
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, host, process
 from django_raftsqlite.node.attach import lease_page
@@ -179,7 +178,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
         put(interruptions, "_interruption_in", lambda *_: None)  # a killed process unwinds, but must not clean up
-        put(gaps, "thread_time", float)  # Simulated code computes in no time.
+        for patch in simulation.checks.exclusion.patches():
+            put(*patch)
         for each in (holders, leases, lease_page, calls, process):
             put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())
         for each in (host, calls, transaction, cooperative):

@@ -20,7 +20,7 @@ from django_raftsqlite.sqlite.errors import Distrust, NodeFault, NotBatchable
 from django_raftsqlite.sqlite.replay.aborts import Work
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.replacing import Replacer
-from django_raftsqlite.sqlite.replay.row_locks import Holders
+from tests.support.row_locks import held_locks, manager_of
 
 from .disk import Disk
 from .history import NOTHING, Counter
@@ -231,9 +231,9 @@ class Machine:
         return self._members if self.log is None else self.log.members
 
     @property
-    def row_locks(self) -> Holders:
-        """The published row locks that the running node has applied."""
-        return {} if self.replica is None else self.host._transactions.holders()
+    def row_locks(self) -> dict[str, Any]:
+        """The row locks that the node has granted, if it leads."""
+        return {} if self.replica is None else held_locks(manager_of(self.host))
 
     def sync_seconds(self) -> float:
         mean = max(self.slow_sync, self.simulation.scenario.sync if self.simulation.ready else 0.0)

@@ -58,6 +58,7 @@ R, D, E, A, S, T, N = (
 )
 
 M, ROWS, IDS = "cluster.test_members", "simulation.test_row_locks", "simulation.test_ids"
+MANAGER = "simulation.test_lock_manager"
 LEASES, VISIBLE = "simulation.test_read_leases", "simulation.test_visible_index"
 
 PROTECTIONS = (
@@ -599,26 +600,101 @@ PROTECTIONS = (
     Protection(
         "row locks",
         "(design)",
-        "a write waits for the rows of a transaction that has stepped aside",
+        "a write waits for the rows that another transaction has locked",
         "transactions at read committed conflict",
         switches.no_row_locks,
         directed=(f"{ROWS}::test_writers_of_a_locked_row_are_served_in_order_and_others_pass",),
     ),
     Protection(
-        "locks at apply",
-        "(design)",
+        "locking reads",
+        "lock rule 1",
+        "a transaction that has only locked commits through the log",
+        "two transactions rely on one lock",
+        switches.locking_reads_uncommitted,
+        directed=(f"{MANAGER}::test_a_transaction_that_has_only_locked_fails_if_its_leader_was_deposed",),
+    ),
+    Protection(
+        "lost row locks",
+        "lock rule 2",
+        "apply compares the former values of a write set's rows",
+        "an update is lost",
+        switches.row_locks_trusted,
+        directed=(f"{MANAGER}::test_apply_refuses_a_write_set_whose_row_the_lock_manager_gave_away",),
+    ),
+    Protection(
+        "locks and restores",
+        "lock rule 3",
+        "a restore ends all transactions",
+        "locks of the replaced database keep writers waiting",
+        switches.locks_outlive_restores,
+        directed=(f"{ROWS}::test_a_restore_frees_all_rows",),
+    ),
+    Protection(
+        "refusals in the log",
+        "lock rule 4",
+        "the lock manager's refusal is decided by apply",
+        "a committed transaction is reported as failed",
+        switches.leader_refuses_commits,
+        directed=(f"{MANAGER}::test_a_commit_that_is_resent_after_its_locks_were_freed_succeeds_once",),
+    ),
+    Protection(
+        "direct writes and locks",
+        "lock rule 5",
         "a direct write that may meet a row lock is not executed",
         "it changes a locked row",
         switches.direct_writes_pass_locks,
         directed=(f"{ROWS}::test_a_live_holder_is_awaited_for_timeout_plus_apply_timeout",),
     ),
     Protection(
-        "lost row locks",
-        "(design)",
-        "a rebase checks the locks, and which rows change from what",
-        "two invoices get one number",
-        switches.row_locks_trusted,
-        directed=(f"{ROWS}::test_a_holder_that_has_lost_its_row_never_commits_a_number_that_another_got",),
+        "locks and the lease",
+        "lock rule 6",
+        "nobody else gets a row lock while the write lease is held",
+        "an immediate transaction conflicts",
+        switches.locks_pass_the_lease,
+        directed=(f"{MANAGER}::test_nobody_gets_a_row_lock_while_another_transaction_has_the_write_lease",),
+    ),
+    Protection(
+        "void grants",
+        "lock rule 7",
+        "a grant is void if its floor may have been replaced",
+        "a waiter takes the row of an open transaction",
+        switches.grants_outlive_terms,
+        directed=(f"{MANAGER}::test_a_grant_is_void_if_the_commit_that_freed_the_row_is_replaced",),
+    ),
+    Protection(
+        "stored revocations",
+        "lock rule 8",
+        "a revocation of row locks is stored in the database",
+        "the next leader revives the locks",
+        switches.revocations_unstored,
+        directed=(f"{MANAGER}::test_locks_that_have_expired_stay_lost_under_the_next_leader",),
+    ),
+    Protection(
+        "checked reports",
+        "lock rule 9",
+        "a new leader accepts only locks that nobody can have had since",
+        "two transactions rely on one lock",
+        switches.reports_trusted,
+        directed=(
+            f"{MANAGER}::test_a_late_report_is_refused_if_another_writer_may_have_had_its_rows",
+            f"{MANAGER}::test_a_report_is_refused_if_it_has_missed_a_leader",
+        ),
+    ),
+    Protection(
+        "reported ids",
+        "lock rule 10",
+        "ids are reported with the locks",
+        "an INSERT waits for another transaction's id",
+        switches.ids_unreported,
+        directed=(f"{MANAGER}::test_a_new_leader_continues_after_the_ids_of_open_transactions",),
+    ),
+    Protection(
+        "forgotten rows",
+        "lock rule 11",
+        "forgetting a row's last entry raises its table's floor",
+        "a statement runs on an outdated row",
+        switches.floors_forgotten,
+        directed=(f"{MANAGER}::test_a_statement_sees_its_rows_last_write_although_the_leader_has_forgotten_the_row",),
     ),
     Protection(
         "reserved ids",

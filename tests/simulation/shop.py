@@ -113,6 +113,8 @@ class Shopper:
         try:
             connection.execute("BEGIN" if connection.read_committed else f"BEGIN {mode}")
             self._client.note(f"{mode} {connection.transaction._id}")
+            if connection.read_committed and self._random.random() < 0.15:
+                connection.transaction._has_no_view = True  # so it escalates to the write lease, as a long one does
             yield
             connection.commit()
             self._books.outcomes[mode] += 1
@@ -213,7 +215,9 @@ class Shopper:
                 for _ in range(self._random.choice([1, 2])):
                     kept |= create()
                     self._pause()
-                    ids = {each.last for each, safe in self._connection.transaction.new_rows.given().items() if safe}
+                    ids = {
+                        each.last for each, safe in self._connection.transaction.given_ids().items() if safe is True
+                    }
                     books.reserved |= {name: each for name, each in kept.items() if each in ids}
                 if self._random.random() < 0.2:
                     with self._undone():

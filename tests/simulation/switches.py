@@ -6,21 +6,26 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
-from django_raftsqlite.dbapi import script
 from django_raftsqlite.dbapi.executor import Executor
 from django_raftsqlite.dbapi.pinning import Pins
+from django_raftsqlite.dbapi.read_committed import ReadCommittedTransaction
 from django_raftsqlite.node.apply import speculation
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard
 from django_raftsqlite.node.attach.lease_page import PageWriter
 from django_raftsqlite.node.calls import Calls
 from django_raftsqlite.node.cluster.aborts import Aborts
+from django_raftsqlite.node.cluster.leader import Leader
+from django_raftsqlite.node.cluster.sequencer import Refusal
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
+from django_raftsqlite.node.lock_messages import Access
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
 from django_raftsqlite.node.reads.visibility import Visibility
+from django_raftsqlite.node.rows.lock_manager import LockManager
+from django_raftsqlite.node.rows.lock_table import LockTable
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
 from django_raftsqlite.raft.engine import consensus, holders, outbox, progress
@@ -42,8 +47,6 @@ from django_raftsqlite.sqlite.file.foreign_writes import Watch
 from django_raftsqlite.sqlite.replay import machine
 from django_raftsqlite.sqlite.replay.ledger import Ledger
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.row_locks import Holder
-from django_raftsqlite.sqlite.trial.settled import HASH_ROWS
 
 from .installed import Substitute
 
@@ -598,25 +601,70 @@ def lacking_leaders() -> list[Patch]:
 
 
 def no_row_locks() -> list[Patch]:
-    return [(Holder, "holds", lambda _holder, _lock: False)]
+    return [(LockTable, "blockers", lambda *_: [])]
 
 
-def direct_writes_pass_locks() -> list[Patch]:
-    return [(machine, "may_be_blocked", lambda *_: False)]
+def locking_reads_uncommitted() -> list[Patch]:
+    return [(ReadCommittedTransaction, "_saw_the_newest", lambda _transaction: True)]
 
 
 def row_locks_trusted() -> list[Patch]:
-    """Let a rebase compare only the results of writes, but neither their rows nor whether the locks still exist."""
-    original = script.Step.same
+    return [(machine, "find_conflict", lambda *_: None)]
 
-    def same(step: script.Step, outcome: Any) -> bool:
-        if step.statement.sql.startswith(("SELECT", HASH_ROWS)):
-            return True
-        if step.footprint.digest and getattr(outcome, "footprint", None):
-            step.footprint = step.footprint._replace(digest=outcome.footprint.digest)
-        return original(step, outcome)
 
-    return [(script.Step, "same", same)]
+def locks_outlive_restores() -> list[Patch]:
+    return [(LockManager, "end_lineage", lambda *_: None)]
+
+
+def leader_refuses_commits() -> list[Patch]:
+    submit = Leader.on_submit
+
+    def judge_at_once(leader: Leader, peer: str, message: Any) -> None:
+        if "access" in message and not leader.row_locks.manager.admits(Access.decode(message["access"])):
+            leader._refuse(Refusal(peer, message["id"], "row locks", ""))
+        else:
+            submit(leader, peer, message)
+
+    return [(Leader, "on_submit", judge_at_once)]
+
+
+def direct_writes_pass_locks() -> list[Patch]:
+    admits = LockManager.admits
+    return [(LockManager, "admits", lambda manager, access: not access.owner or admits(manager, access))]
+
+
+def locks_pass_the_lease() -> list[Patch]:
+    set_lease = LockManager.set_lease
+    return [(LockManager, "set_lease", lambda manager, lease, **_: set_lease(manager, lease, is_open=True))]
+
+
+def grants_outlive_terms() -> list[Patch]:
+    await_floor = Calls._await_floor
+    return [(Calls, "_await_floor", lambda calls, grant, timeout: await_floor(calls, grant, timeout) and grant)]
+
+
+def revocations_unstored() -> list[Patch]:
+    take = LockManager.take_revoked
+    return [(LockManager, "take_revoked", lambda manager: take(manager)[:0])]
+
+
+def reports_trusted() -> list[Patch]:
+    return [(LockManager, "_was_used", lambda *_: False)]
+
+
+def ids_unreported() -> list[Patch]:
+    return [(LockManager, "_raise_counters", lambda *_: None)]
+
+
+def floors_forgotten() -> list[Patch]:
+    note = LockTable._note
+
+    def forget(locks: LockTable, table: Any, key: int, entry: int) -> None:
+        note(locks, table, key, entry)
+        if table.has_forgotten:
+            table.entries.clear()
+
+    return [(LockTable, "_note", forget)]
 
 
 def ids_unreserved() -> list[Patch]:

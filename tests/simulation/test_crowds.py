@@ -6,12 +6,9 @@ from collections import Counter
 
 import pytest
 
-from django_raftsqlite.dbapi.cooperative import FIRST_PAUSE_SECONDS
-from django_raftsqlite.dbapi.settling.pace import Pace
-from django_raftsqlite.dbapi.waiting.gaps import BRIEF_SECONDS
-from django_raftsqlite.dbapi.waiting.rows import DRAIN_SECONDS
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
 from django_raftsqlite.management.text import render_overview
+from django_raftsqlite.node.rows.lock_manager import DRAIN_SECONDS
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
 from .scripted import scripted
@@ -58,13 +55,13 @@ def test_a_writer_among_100_costs_no_more_than_among_10(visitor, mode):
     assert calls_for_each_writer(100, visitor, holder) < 1.1 * calls_for_each_writer(10, visitor, holder)
 
 
-def test_a_crowd_is_served_in_order_of_arrival_and_the_renewals_of_a_process_share_an_entry():
+def test_a_crowd_is_served_in_order_of_arrival_and_its_waits_write_no_entry():
     with scripted() as cluster:
         hold(cluster, cluster.second, FIRST, 6.0)
         visits = crowd(cluster, 30, atomic(cluster, FIRST), 0.05)
         before = status(cluster)["applied_index"]
         cluster.let_pass(2.0)
-        assert status(cluster)["applied_index"] - before <= 2 * 4 * 4  # four processes; a batch may be split
+        assert status(cluster)["applied_index"] == before
         assert results(cluster, *visits) == [[balance] for balance in range(102, 132)]
 
 
@@ -91,27 +88,12 @@ def test_a_crowd_that_wants_the_first_free_row_does_not_queue_again_for_each_row
         assert status(cluster)["version"] - before < 2 * 40
 
 
-def test_a_holder_returns_before_newcomers():
+def test_a_commit_does_not_queue_behind_a_crowd_of_serializable_transactions():
     with scripted() as cluster:
         holder = hold(cluster, cluster.second, FIRST, 0.5)
         for _ in range(20):
             cluster.begin(cluster.second, atomic(cluster, OTHER, 0.1, mode="DEFERRED"))
         assert cluster.end(holder).seconds < 0.8
-
-
-def test_a_request_that_has_stepped_aside_while_busy_also_returns_before_newcomers():
-    with scripted() as cluster, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Pace, "is_due", property(lambda pace: pace.is_awaited))  # as on a slow machine
-        results(cluster, *crowd(cluster, 3, alone(OTHER)))
-        newcomer = atomic(cluster, OTHER, 0.1, mode="DEFERRED")
-        cluster.begin(cluster.second, newcomer, shares=True)
-        cluster.let_pass(0.03)
-        holder = cluster.begin(cluster.second, atomic(cluster, FIRST, SECOND), shares=True)
-        cluster.let_pass(0.03)
-        for _ in range(20):
-            cluster.begin(cluster.second, newcomer, shares=True)
-        cluster.wait(lambda: cluster.first.row_locks, 1.0, "it has stepped aside")
-        assert cluster.end(holder).seconds < 0.5
 
 
 def test_holders_that_return_again_and_again_do_not_starve_newcomers():
@@ -130,8 +112,7 @@ def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately(
         transactions = [cluster.begin(cluster.second, slow, shares=True) for _ in range(10)]
         cluster.let_pass(0.05)
         statements = [cluster.begin(cluster.second, alone(SECOND), shares=True) for _ in range(5)]
-        # They are first sent to the leader, and join the node's queue during the second transaction.
-        assert sorted(results(cluster, *statements)) == [[103], [105], [107], [109], [111]]
+        assert sorted(results(cluster, *statements)) == [[102], [104], [106], [108], [110]]
         assert max(results(cluster, *transactions)) == [115]
 
 
@@ -144,7 +125,7 @@ def test_a_writer_that_waits_longer_than_the_timeout_keeps_its_place_for_the_tur
         assert results(cluster, early, cluster.begin(cluster.second, atomic(cluster, FIRST))) == [[101], [102]]
 
 
-def test_the_queue_for_a_row_ends_although_brief_transactions_keep_coming():
+def test_a_row_passes_to_everybody_although_brief_transactions_keep_coming():
     with scripted() as cluster:
         served = Counter()
 
@@ -155,8 +136,7 @@ def test_the_queue_for_a_row_ends_although_brief_transactions_keep_coming():
 
         hold(cluster, cluster.second, FIRST, 0.5)
         crowd(cluster, 18, buy)
-        cluster.wait(lambda: len(cluster.first.row_locks) == 19, 1.0, "all are queued")
-        cluster.wait(lambda: not cluster.first.row_locks, 2.0, "the queue has ended")
+        cluster.let_pass(1.0)
         served.clear()
         cluster.wait(lambda: len(served) == 18, 1.0, "all are served again")
 
@@ -237,31 +217,3 @@ def test_the_status_adds_up_all_members_turns_of_the_last_minute():
         assert status(cluster)["write_lock"]["held"] == pytest.approx(9 / 60, abs=0.01)
         cluster.let_pass(61.0)
         assert status(cluster)["write_lock"] == {"held": 0.0, "waiting": 0, "most_awaited": None}
-
-
-@pytest.mark.parametrize(("computes", "steps_aside"), [(True, False), (False, True)])
-def test_a_request_steps_aside_for_its_equals_only_if_it_waits_rather_than_computes(computes, steps_aside):
-    with scripted() as cluster, pytest.MonkeyPatch.context() as patch:
-        patch.setattr("django_raftsqlite.dbapi.waiting.gaps.thread_time", lambda: cluster.world.now * computes)
-        request = atomic(cluster, *[CREATE, 0.005] * 30, 0.04)
-        results(cluster, *crowd(cluster, 3, request))  # each process gets to know the code
-        before = status(cluster)["version"]
-        results(cluster, *crowd(cluster, 6, request))
-        assert (status(cluster)["version"] - before > 6) == steps_aside
-
-
-def test_code_whose_last_transaction_was_brief_may_pause_longer_until_it_waits():
-    with scripted() as cluster:
-        pauses = []
-
-        def act(connection):
-            connection.read_committed = True
-            for idle in (0.0, 0.2, 0.0):
-                connection.execute("BEGIN")
-                connection.execute(FIRST).fetchall()
-                pauses.append(cluster.first.host._lease_queue.holder.timer.allowance.pause)
-                cluster.world.sleep(idle)
-                connection.commit()
-
-        cluster.do(cluster.first, act)
-        assert pauses == [FIRST_PAUSE_SECONDS, BRIEF_SECONDS, FIRST_PAUSE_SECONDS]

@@ -39,7 +39,9 @@ def test_a_host_that_exits_in_good_order_costs_no_id():
 
 def test_a_host_does_not_exit_while_a_reservation_is_under_way():
     with scripted() as cluster:
-        holder = cluster.begin(cluster.second, atomic(cluster, CREATE, 2.0), cluster.guest(cluster.second))
+        holder = cluster.begin(
+            cluster.second, atomic(cluster, CREATE, 2.0, on_view=False), cluster.guest(cluster.second)
+        )
         cluster.let_pass(0.3)
         other, host = cluster.begin(cluster.third, alone(CREATE)), cluster.second.host
         assert cluster.world.run(cluster.world.now + 1.0, lambda: host._lease_queue.holder is None)
@@ -60,9 +62,11 @@ def test_a_transaction_conflicts_if_a_failure_has_cost_its_id(failure):
                 cluster.second.kill()
                 cluster.second.boot()
 
-        for number, mode in enumerate(MODES, 1):
+        for number, mode in enumerate(MODES[:-1], 1):
             holder, other = create_twice(cluster, mode, fail)
             assert isinstance(holder, TransactionConflict) and other == [number]
+        holder, other = create_twice(cluster, "", fail)  # the leader knows the id of a read committed transaction
+        assert other == [5] and (holder == [4] if failure == "crash" else isinstance(holder, TransactionConflict))
 
 
 def race(loser):

@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
-from django_raftsqlite.dbapi.settling import parts
+from django_raftsqlite.dbapi import read_committed
+from django_raftsqlite.dbapi.locking.write_set import WriteSet
 from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
 
 from .scripted import scripted
@@ -23,15 +23,15 @@ CYCLE_SECONDS = 3 * RETURN_SECONDS + 0.3
 @contextmanager
 def with_slow_returns(**settings):
     """Yield a cluster on which a transaction with a few rows is large, and takes a while to return."""
-    check = CooperativeTransaction._check_script
+    replay = WriteSet.replay
 
-    def slowly(transaction, session):
-        check(transaction, session)
-        cluster.world.sleep(RETURN_SECONDS if transaction._is_large else 0.0)
+    def slowly(write_set, *arguments, **options):
+        replay(write_set, *arguments, **options)
+        cluster.world.sleep(RETURN_SECONDS if write_set.size > 80 else 0.0)
 
     with (
-        mock.patch.object(parts, "FREEZE_AT", 5),
-        mock.patch.object(CooperativeTransaction, "_check_script", slowly),
+        mock.patch.object(read_committed, "JOB_WORK", 50),
+        mock.patch.object(WriteSet, "replay", slowly),
         scripted(**settings) as cluster,
     ):
         yield cluster

@@ -19,12 +19,16 @@ CREATE = "INSERT INTO created (name) VALUES (1) RETURNING id"
 COUNT = "UPDATE counter SET n = n + 1 RETURNING n"
 
 
-def atomic(cluster, *steps, mode="", read_committed=False):
-    """Return a transaction of statements and pauses, at READ COMMITTED unless ``mode`` is given."""
+def atomic(cluster, *steps, mode="", read_committed=False, on_view=True):
+    """Return a transaction of statements and pauses, at READ COMMITTED unless ``mode`` is given.
+
+    Unless it runs ``on_view``, it escalates to the write lease, as a large one does.
+    """
 
     def act(connection):
         connection.read_committed, values = read_committed or not mode, []
         connection.execute(f"BEGIN {mode}")
+        connection.transaction._has_no_view = not on_view
         for step in steps:
             if isinstance(step, str):
                 values += [value for (value,) in connection.execute(step)]
@@ -40,13 +44,13 @@ def alone(sql):
     return lambda connection: list(connection.execute(sql).fetchone())
 
 
-def hold(cluster, machine, *steps, published=True):
-    """Begin a transaction in an attached process. A write of another row makes it publish its locks."""
-    holder = cluster.begin(machine, atomic(cluster, *steps), cluster.guest(machine))
+def hold(cluster, machine, *steps, on_view=True):
+    """Begin a transaction in an attached process. On a view, it lets a write of another row pass."""
+    holder = cluster.begin(machine, atomic(cluster, *steps, on_view=on_view), cluster.guest(machine))
     cluster.let_pass(0.1)
-    if published:
+    if on_view:
         assert cluster.do(cluster.first, alone(OTHER)).seconds < 0.1
-    assert bool(cluster.first.row_locks) == published
+    assert bool(cluster.first.row_locks) == on_view
     return holder
 
 
@@ -63,7 +67,7 @@ def keep_busy(cluster, machine, act):
     return cluster.begin(machine, repeat)
 
 
-def test_a_transaction_whose_pauses_are_short_writes_one_entry():
+def test_a_transaction_writes_one_entry():
     with scripted() as cluster:
 
         def count_entries(connection):
@@ -158,15 +162,15 @@ def test_rows_stay_held_while_slow_transactions_delay_the_renewals():
         assert results(cluster, holder) == [[101]]
 
 
-@pytest.mark.parametrize("published", [True, False], ids=["published", "within its turn"])
+@pytest.mark.parametrize("on_view", [True, False], ids=["on a view", "under the lease"])
 @pytest.mark.parametrize(
     ("change", "where"),
     [(change, "second") for change in ("kill", "silence", "hand_over")]
     + [("hand_over", "first"), ("replace_host", "first")],
 )
-def test_rows_stay_held_over_a_change_of_leader(change, where, published):
+def test_rows_stay_held_over_a_change_of_leader(change, where, on_view):
     with scripted() as cluster:
-        holder = hold(cluster, getattr(cluster, where), LOCK_FIRST, 6.0, FIRST, published=published)
+        holder = hold(cluster, getattr(cluster, where), LOCK_FIRST, 6.0, FIRST, on_view=on_view)
         if change == "silence":
             cluster.silence(cluster.first)
         else:
@@ -195,20 +199,28 @@ def test_a_holder_that_has_lost_its_row_never_commits_a_number_that_another_got(
         assert isinstance(cluster.end(holder).result, TransactionConflict)
 
 
-@pytest.mark.parametrize("published", [True, False], ids=["published", "within its turn"])
-def test_rows_stay_held_through_a_stall_of_three_seconds(published):
+@pytest.mark.parametrize("on_view", [True, False], ids=["on a view", "under the lease"])
+def test_rows_stay_held_through_a_stall_of_three_seconds(on_view):
     with scripted() as cluster:
-        holder = hold(cluster, cluster.second, LOCK_FIRST, 4.0, FIRST, published=published)
-        cluster.let_pass(0.45 if published else 0.0)  # just before the first renewal
+        holder = hold(cluster, cluster.second, LOCK_FIRST, 4.0, FIRST, on_view=on_view)
+        cluster.let_pass(0.45 if on_view else 0.0)  # just before the first renewal
         cluster.second.guests[0].stalled_until = cluster.world.now + 3.0
         waiter = cluster.begin(cluster.third, alone(FIRST))
         keep_busy(cluster, cluster.first, alone(OTHER))
         assert results(cluster, holder, waiter) == [[100, 101], [102]]
 
 
+def test_a_process_that_stalls_delays_only_those_who_want_its_rows():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, FIRST, CREATE, 6.0)
+        cluster.second.guests[0].stalled_until = cluster.world.now + 60.0
+        for act in (alone(SECOND), alone(CREATE), atomic(cluster, SECOND, CREATE)):
+            assert cluster.do(cluster.third, act).seconds < 0.1
+
+
 def test_a_process_that_stalls_within_its_turn_holds_other_writers_up_for_less_than_their_timeout():
     with scripted() as cluster:
-        hold(cluster, cluster.second, LOCK_FIRST, 6.0, published=False)
+        hold(cluster, cluster.second, LOCK_FIRST, 6.0, on_view=False)
         cluster.second.guests[0].stalled_until = cluster.world.now + 60.0
         writer = cluster.do(cluster.third, alone(SECOND))
         assert writer.result == [101] and writer.seconds < 4.0
@@ -216,10 +228,11 @@ def test_a_process_that_stalls_within_its_turn_holds_other_writers_up_for_less_t
 
 @pytest.mark.parametrize("where", ["first", "second"], ids=["leader", "follower"])
 @pytest.mark.parametrize("fault", ["killed", "stalled"])
-def test_rows_outlive_their_host_once_the_transaction_has_been_idle_for_half_a_second(where, fault):
+@pytest.mark.parametrize("on_view", [True, False], ids=["on a view", "under the lease"])
+def test_rows_outlive_their_host_once_the_transaction_has_been_idle_for_half_a_second(where, fault, on_view):
     with scripted() as cluster:
         machine = getattr(cluster, where)
-        holder = hold(cluster, machine, LOCK_FIRST, 6.0, FIRST, published=False)
+        holder = hold(cluster, machine, LOCK_FIRST, 6.0, FIRST, on_view=on_view)
         cluster.let_pass(0.45)
         waiter = cluster.begin(cluster.third, atomic(cluster, 0.01, FIRST))
         if fault == "killed":
@@ -231,17 +244,17 @@ def test_rows_outlive_their_host_once_the_transaction_has_been_idle_for_half_a_s
         assert results(cluster, holder, waiter) == [[100, 101], [102]]
 
 
-@pytest.mark.parametrize("published", [True, False], ids=["lock kept", "lock lost"])
-def test_a_changed_read_fails_a_transaction_only_if_its_lock_was_lost(published):
+@pytest.mark.parametrize("on_view", [True, False], ids=["lock kept", "lock lost"])
+def test_a_changed_read_fails_a_transaction_only_if_its_lock_was_lost(on_view):
     with scripted() as cluster:
         steps = LOCK_FIRST, 0.3, "SELECT n FROM counter", 3.0, FIRST
-        holder = hold(cluster, cluster.second, *steps, published=published)
+        holder = hold(cluster, cluster.second, *steps, on_view=on_view)
         cluster.let_pass(0.3)
         cluster.second.kill()
-        cluster.do(cluster.third, alone(COUNT) if published else atomic(cluster, LOCK_FIRST, COUNT))
+        cluster.do(cluster.third, alone(COUNT) if on_view else atomic(cluster, LOCK_FIRST, COUNT))
         cluster.second.boot()
         result = cluster.end(holder).result
-        assert result == [100, 0, 101] if published else isinstance(result, TransactionConflict)
+        assert result == [100, 0, 101] if on_view else isinstance(result, TransactionConflict)
 
 
 @pytest.mark.parametrize(("away", "outlasts"), [(4.5, True), (6.0, False)])
@@ -299,7 +312,7 @@ def test_a_librarys_exclusive_transaction_never_commits_on_an_outdated_read(paus
 def test_a_restore_frees_all_rows():
     with scripted(restores=True) as cluster:
         holder = hold(cluster, cluster.second, FIRST, 3.0)
-        cluster.restores.back_up(cluster.first)  # with the locks
+        cluster.restores.back_up(cluster.first)
         cluster.wait(lambda: cluster.restores.backups, 1.0, "the backup is taken")
         waiter = cluster.begin(cluster.third, alone(FIRST))
         cluster.let_pass(0.2)
@@ -314,8 +327,10 @@ def test_an_operator_frees_the_rows_of_a_transaction_by_ending_it(ended):
         visits = [hold(cluster, cluster.second, FIRST, THIRD, 4.0), hold(cluster, cluster.third, SECOND, THIRD)]
         cluster.let_pass(0.6)
         locks, host = cluster.first.row_locks, cluster.first.host
-        names = sorted(locks, key=lambda name: locks[name].since)
-        assert f"waiting for a row of {names[0]}" in cluster.third.host._transactions.to_report()[0]
+        names = list(locks)
+        assert (
+            f"waiting for a row of {names[0]} (row 2 of account)" in cluster.third.host._transactions.to_report()[0]
+        )
         assert (
             "was ended"
             in cluster.do(cluster.first, lambda _: host.end_transaction(names[ended], "test", timeout=1)).result
@@ -326,7 +341,7 @@ def test_an_operator_frees_the_rows_of_a_transaction_by_ending_it(ended):
         assert isinstance(found.pop(ended), Ended) and found == [[101, 101]]
 
 
-def test_a_member_that_catches_up_by_snapshot_knows_the_locks():
+def test_a_member_that_catches_up_by_snapshot_respects_the_locks():
     with scripted(log_entries=5) as cluster:
         cluster.third.kill()
         holder = hold(cluster, cluster.second, FIRST, 7.0)
@@ -334,18 +349,16 @@ def test_a_member_that_catches_up_by_snapshot_knows_the_locks():
         cluster.let_pass(2.0)
         cluster.third.boot()
         cluster.wait(lambda: cluster.checks.snapshots, 4.0, "the member takes a copy")
-        assert cluster.third.row_locks == cluster.first.row_locks != {}
         assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
 
 
-def test_transactions_are_immediate_until_all_members_know_row_locks(monkeypatch):
-    monkeypatch.setattr("tests.simulation.machine.OLD", (1, 4))
+def test_transactions_are_immediate_until_all_members_have_the_lock_manager():
     with scripted(upgrade=True) as cluster:
         waits = []
         for machine in cluster.machines:
             machine.restart_upgraded()
             cluster.let_pass(3.0)
-            holder = hold(cluster, machine, FIRST, 2.0, published=False)
+            holder = hold(cluster, machine, FIRST, 2.0, on_view=False)
             waits.append(round(cluster.do(cluster.first, alone(OTHER)).seconds))
             assert results(cluster, holder) == [[100 + len(waits)]]
         assert waits == [2, 2, 0]

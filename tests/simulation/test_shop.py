@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.sqlite.replay import row_locks
+from django_raftsqlite.node.rows import lock_manager
 
 from .protections import PROTECTIONS
 from .scenario import Fault, Scenario
@@ -21,12 +21,12 @@ OFF = {protection.name: protection.off for protection in PROTECTIONS}
 
 
 def locks_expire_early():
-    return mock.patch.object(row_locks, "LEASE_MS", 30)
+    return mock.patch.object(lock_manager, "ROW_LOCK_EXPIRY_SECONDS", 0.03)
 
 
 @contextmanager
 def without_locks_or_checks():
-    with locks_expire_early(), OFF["lost row locks"]():
+    with OFF["row locks"](), OFF["lost row locks"]():
         yield
 
 
@@ -44,9 +44,9 @@ def test_safety_does_not_rest_on_row_locks():
 @pytest.mark.parametrize(
     ("scenario", "switched_off", "signs"),
     [
-        (CALM, OFF["row locks"], ["fails at read committed"]),
+        (CALM, OFF["row locks"], ["fails at read committed", "both held"]),
         (CALM, OFF["reserved ids"], ["gets the id", "was reserved"]),
-        (TROUBLED, without_locks_or_checks, ["money was lost", "has shown", "an update was lost"]),
+        (TROUBLED, without_locks_or_checks, ["money was lost", "has shown", "an update was lost", "both held"]),
     ],
     ids=["row locks", "reserved ids", "lost row locks"],
 )

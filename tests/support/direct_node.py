@@ -7,8 +7,8 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import contextmanager
 from typing import Any
+from unittest import mock
 
 import msgpack
 
@@ -19,15 +19,16 @@ from django_raftsqlite.node.api import (
     UNLIMITED,
     Allowance,
     Author,
+    Conflict,
     LeaseLost,
     Moved,
     NeedsTrial,
     NodeConfig,
-    RowLocked,
     StepsAside,
     Urgency,
 )
-from django_raftsqlite.node.rows.row_claims import RowClaims
+from django_raftsqlite.node.lock_messages import ANY_TABLE, Access
+from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite.entry import (
     Answer,
     Base,
@@ -49,8 +50,9 @@ from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.file.readers import ReaderPool
 from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.replay.row_locks import Blocked
+from django_raftsqlite.sqlite.replay.write_sets import lock_state_item
 from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.views import ViewPool
 from tests.support.entries import encode_transaction
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
@@ -63,7 +65,6 @@ class DirectWatcher:
     for_long = False
 
     def __init__(self) -> None:
-        self.brief = {}
         self.watched: dict[str, Callable[[], object]] = {}
 
     def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
@@ -98,8 +99,7 @@ class DirectNode:
         self.submitted: list[Transaction] = []
         self.before_close: list[Callable[[], object]] = []
         self.watcher = DirectWatcher()
-        self.row_claims = RowClaims(self._send_claims, config.timeout)
-        self.before_close.append(self.row_claims.close)
+        self.renewals = mock.Mock(add=lambda *_: None, forget=lambda _: None)  # no time passes for the lock manager
         self.barriers = 0
         self.notes: Counter[str] = Counter()
         self.limits: list[float] = []
@@ -108,6 +108,9 @@ class DirectNode:
         self._machine = StateMachine(config.name, config.registrars, mode=config.mode, durable=config.durable)
         self._scratch = Scratch(config.name, config.registrars, durable=config.durable)
         self.readers = ReaderPool(config.name, config.registrars)
+        self.views = ViewPool(config.name, config.registrars, self.readers.permit)
+        self.lock_manager = LockManager(1, 0, 0)
+        self.lock_manager.set_lease(None, is_open=True)
         self._lease = threading.Lock()
         self._holder: DirectSession | None = None
         self._applying = threading.RLock()
@@ -126,13 +129,15 @@ class DirectNode:
         timeout: float,
         definitions: int | None = None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> Result:
         self._fail()
         if not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
             return self.apply(
-                Transaction(self._request(), 1, (statement,), None, dict(pragmas), solo, definitions, (), fences)
+                Transaction(self._request(), 1, (statement,), None, dict(pragmas), solo, definitions, (), fences),
+                access=access,
             )
         finally:
             self._lease.release()
@@ -145,6 +150,7 @@ class DirectNode:
         timeout: float,
         definitions: int | None,
         fences: Sequence[Fence] = (),
+        access: Access = ANY_TABLE,
     ) -> list[list[Answer]]:
         self._fail()
         transaction = Transaction(
@@ -153,7 +159,7 @@ class DirectNode:
         if not self._lease.acquire(timeout=timeout):
             raise LeaseTimeout("database is locked")
         try:
-            outcome = self.outcome(transaction)
+            outcome = self.outcome(transaction, access=access)
         finally:
             self._lease.release()
         result_of(outcome)
@@ -177,7 +183,10 @@ class DirectNode:
         if not self._lease.acquire(blocking=not nowait, timeout=-1 if nowait else timeout):
             raise LeaseTimeout("database is locked")
         try:
-            self._holder = DirectSession(self, self._scratch, dict(pragmas), allowance, author)
+            with self._applying:
+                self._store_counters(ANY_TABLE)
+                self._holder = DirectSession(self, self._scratch, dict(pragmas), allowance, author)
+                self.lock_manager.set_lease(self._holder.claim, is_open=False)
         except BaseException:
             self._lease.release()
             raise
@@ -217,13 +226,20 @@ class DirectNode:
     def wait_for_entry(self, _index: int, *, timeout: float) -> int:
         return self._machine.applied_index
 
-    def wait_for_row(self, *_arguments: object, timeout: float) -> None:
-        """Let the statement try again at once."""
+    def lock_rows(self, call, _patience, *, timeout):
+        """Return the lock manager's answer at once. A waiting statement asks again."""
+        with self._applying:
+            self.lock_manager.answers.clear()
+            self.lock_manager.request(self.config.address, call)
+            return [answer for _, owner, answer in self.lock_manager.answers if owner == call.owner.name][-1]
 
-    def _send_claims(self, requests, timeout: float) -> list[str]:
-        for request in requests:
-            self.request_lock(request, timeout=timeout)
-        return []
+    def commit_write_set(self, statements, pragmas, *, timeout, **options):
+        if not self._lease.acquire(timeout=timeout):
+            raise LeaseTimeout("database is locked")
+        try:
+            self.commit(None, pragmas, statements, None, **options)
+        finally:
+            self._lease.release()
 
     def kept_waiting(self, _transaction: str, **_options: bool) -> float:
         return 0.0
@@ -240,6 +256,7 @@ class DirectNode:
         while self.before_close:
             self.before_close.pop()()
         self._scratch.close()
+        self.views.close()
         self._machine.close()
         self.readers.close()
 
@@ -259,50 +276,50 @@ class DirectNode:
         holder = self._holder
         if holder is not None:
             holder.revoke(Moved() if moved else LeaseLost("another transaction was committed first"))
-        self.apply(Transaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)))
+        self.apply(
+            Transaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)), access=Access(())
+        )
 
     # ---- methods that DirectSession uses
 
-    def apply(self, transaction: Transaction, seen: SeenChanges | None = None) -> Result:
+    def apply(self, transaction: Transaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE) -> Result:
         """Apply a transaction and return the result. Raise the exceptions that the node's API specifies."""
-        return result_of(self.outcome(transaction, seen))
+        return result_of(self.outcome(transaction, seen, access))
 
-    def outcome(self, transaction: Transaction, seen: SeenChanges | None = None) -> Outcome:
+    def outcome(
+        self, transaction: Transaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE
+    ) -> Outcome:
         self.submitted.append(transaction)
         solo = transaction.solo or not transaction.pragmas.get("foreign_keys", 1)
         item = Item(ItemKind.TRANSACTION, encode_transaction(transaction))
-        return self._apply(item if seen is None else with_seen(item, seen), solo=solo)[0][1]
+        with self._applying:
+            if not self.lock_manager.admits(access):
+                self.lock_manager.refuse(access)
+                return Outcome(Status.NEEDS_TRIAL)
+            if transaction.base is None:
+                self._store_counters(access)
+            outcome = self._apply(item if seen is None else with_seen(item, seen), solo=solo)[0][1]
+            self.lock_manager.enter(access)
+            return outcome
 
-    def commit(
-        self,
-        base: Base,
-        pragmas: Mapping[str, int],
-        statements: Sequence[Statement],
-        seen: SeenChanges | None,
-        fences: Sequence[Fence],
-        row_claim=None,
-    ) -> None:
+    def _store_counters(self, access: Access) -> None:
+        if counters := self.lock_manager.take_counters(access.locks):
+            self._apply(lock_state_item([], counters), solo=False)
+
+    def commit(self, base, pragmas, statements, seen, access=ANY_TABLE, **options) -> None:
         self._fail()
-        self.apply(
-            Transaction(
-                self._request(),
-                1,
-                tuple(statements),
-                base=base,
-                pragmas=dict(pragmas),
-                fences=fences,
-                row_claim=row_claim,
-            ),
-            seen,
-        )
+        self.apply(Transaction(self._request(), 1, tuple(statements), base, dict(pragmas), **options), seen, access)
 
     def give_back(self) -> None:
+        with self._applying:
+            self.lock_manager.set_lease(None, is_open=True)
         self._holder = None
         self._lease.release()
 
     def _apply(self, item: Item, *, solo: bool) -> list[tuple[RequestId, Outcome]]:
         with self._applying:
             entry = Entry(time.time_ns() // 1_000_000, (item,), solo)
+            self.lock_manager.last_index = self._machine.applied_index + 1
             return self._machine.apply(self._machine.applied_index + 1, 1, encode_entry(entry))
 
     def _request(self) -> RequestId:
@@ -322,7 +339,8 @@ class DirectSession:
         self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int], allowance: Allowance, author: Author
     ) -> None:
         self._allowance = allowance
-        self._locker = author.locker
+        self._takes_locks = author.takes_locks
+        self.meets_locks = bool(node.lock_manager.table.holders)
         self._node = node
         self._scratch = scratch
         self._pragmas = pragmas
@@ -330,12 +348,11 @@ class DirectSession:
         self._lost: Exception | None = None
         self.claim = os.urandom(16)
         self.base = scratch.begin(pragmas)
-        scratch.record(self._locker)
+        scratch.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
 
-    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
+    def execute(self, statement: Statement) -> Result:
         self._check()
-        with row_locks_as_errors():
-            return self._scratch.execute(statement)
+        return self._scratch.execute(statement)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         results: list[Result | StatementError] = []
@@ -352,7 +369,7 @@ class DirectSession:
         self._scratch.rollback()
         self._lost = None
         self.base = self._scratch.begin(self._pragmas)
-        self._scratch.record(self._locker)
+        self._scratch.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
 
     def step_aside(self) -> Urgency:
         if self._node.watcher.for_long:
@@ -366,19 +383,15 @@ class DirectSession:
     def in_transaction(self) -> bool:
         return not self._over and self._scratch.in_transaction
 
-    def commit(
-        self, statements: Sequence[Statement], *, timeout: float, fences: Sequence[Fence] = (), row_claim=None
-    ) -> None:
+    def commit(self, statements: Sequence[Statement], *, timeout: float, **options) -> None:
         self._check()
         if self._scratch.deferred_violations():
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
-        with row_locks_as_errors():
-            self._scratch.check_references()
         self._over = True
         seen = self._scratch.seen()
         self._scratch.rollback()
         try:
-            self._node.commit(self.base, self._pragmas, statements, seen, fences, row_claim)
+            self._node.commit(self.base, self._pragmas, statements, seen, **options)
         finally:
             self._node.give_back()
 
@@ -402,14 +415,6 @@ class DirectSession:
             raise self._lost
 
 
-@contextmanager
-def row_locks_as_errors():
-    try:
-        yield
-    except Blocked as blocked:
-        raise RowLocked(*blocked.args) from None
-
-
 def result_of(outcome: Outcome) -> Result:
     """Return the result of a decided request, or raise the exception that the request's author would get."""
     if outcome.status is Status.DONE:
@@ -417,7 +422,7 @@ def result_of(outcome: Outcome) -> Result:
     if outcome.status is Status.ERROR:
         raise StatementError(outcome.code, outcome.message)
     if outcome.status is Status.CONFLICT:
-        raise LeaseLost("another transaction was committed first")
+        raise Conflict(outcome.message or "another transaction was committed first")
     if outcome.status is Status.NEEDS_TRIAL:
         raise NeedsTrial
     if outcome.status is Status.FENCED:

@@ -196,7 +196,7 @@ def test_a_way_round_the_gateway_is_found(
 
 ORDER = {
     "sqlite": [
-        "entry errors forking free_space matcher service_tables tables text",
+        "entry errors forking free_space lock_modes matcher service_tables tables text",
         "determinism",
         "sql",
         "file",
@@ -205,7 +205,7 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        "api events messages protocol requests status_types threads",
+        "api events lock_messages messages protocol requests status_types threads",
         *("telemetry", "integrity", "rows", "cluster", "apply", "log", "disk_space serving", "attach", "start"),
         *("status", "reads"),
     ],

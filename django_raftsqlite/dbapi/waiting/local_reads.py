@@ -1,7 +1,7 @@
-"""The SELECTs of unchanged tables, which a transaction runs on a reader while it has the turn.
+"""The SELECTs of unchanged tables, which a transaction runs on an ordinary reader.
 
-That spares a call to the host. The answer is scratch's if the file is at the session's base, and the SELECT names
-nothing that the transaction's writes can have reached. Whatever is in doubt runs on scratch.
+That spares a replay of the write set, or a call to the host. The SELECT must name nothing that the transaction's
+writes can have reached. For a serializable transaction, the file must also be at the session's base.
 """
 
 from __future__ import annotations
@@ -52,12 +52,23 @@ class LocalReads:
         elif (table := target_table(sql)) not in self._written:
             self._written |= {table}
 
+    def is_unaffected(self, sql: str, reader: Connection, lineage: bytes | None) -> bool:
+        """Return whether the writes cannot affect a SELECT of the newest state, which must have this lineage."""
+        if (select := self._candidate(sql)) is None:
+            return False
+        base, _, definitions = read_place(reader)
+        schema = self._schema(reader, definitions) if base.lineage == lineage else None
+        return schema is not None and self._is_out_of_reach(select, schema)
+
+    def _candidate(self, sql: str) -> _Select | None:
+        if self._written is None or len(sql) > _LONGEST_SQL:
+            return None
+        select = _select(sql)
+        return select if select.on_scratch_until < inf and select.words.isdisjoint(_words_of(self._written)) else None
+
     def read(self, statement: Statement, base: Base) -> Result | None:
         """Return the result that a SELECT has in a session with this base, or None if scratch must give it."""
-        if self._written is None or len(statement.sql) > _LONGEST_SQL:
-            return None
-        select = _select(statement.sql)
-        if monotonic() < select.on_scratch_until or not select.words.isdisjoint(_words_of(self._written)):
+        if (select := self._candidate(statement.sql)) is None or monotonic() < select.on_scratch_until:
             return None
         try:
             reader, is_clean = self._pool.acquire(), False
@@ -75,15 +86,20 @@ class LocalReads:
     def _suits(self, reader: Connection, select: _Select, base: Base) -> bool:
         if self._reached is None or self._reached[0] != base:
             found, _, definitions = read_place(reader)
-            # The file lacks an earlier COMMIT that is pending, and an extension's function may write anywhere.
-            if found != base or reader.registry.extensions:
-                return False
-            schema = self._pool.schema.get(lambda: reader)
-            if schema.definitions != definitions:
-                self._pool.schema.forget()
-                return False
+            if found != base or (schema := self._schema(reader, definitions)) is None:
+                return False  # as if the file lacks an earlier COMMIT that is pending
             self._reached = base, schema
-        schema = self._reached[1]
+        return self._is_out_of_reach(select, self._reached[1])
+
+    def _schema(self, reader: Connection, definitions: int) -> Schema | None:
+        if reader.registry.extensions:  # whose functions may write anywhere
+            return None
+        if (schema := self._pool.schema.get(lambda: reader)).definitions == definitions:
+            return schema
+        self._pool.schema.forget()
+        return None
+
+    def _is_out_of_reach(self, select: _Select, schema: Schema) -> bool:
         return schema.spreading.isdisjoint(self._written or ()) and select.words.isdisjoint(
             _words_of(schema.indirect)
         )

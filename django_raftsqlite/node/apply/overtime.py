@@ -12,8 +12,6 @@ _CHECK_AFTER_SECONDS = 1.0
 """The running time after which a statement is stopped if the process that sent the statement has ended."""
 _ABANDON_AFTER_SECONDS = 1.0
 """The time after which an interrupted statement is assumed to be inside a call that cannot be interrupted."""
-_MOVE_AFTER_SECONDS = 0.1
-"""The time for which a turn's movable SELECTs may run in all, if other writers wait."""
 _HANDOVER_SECONDS = 0.5
 """The time in which an interrupted statement is rolled back, and the next writer gets its turn."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
@@ -25,18 +23,16 @@ class Running:
 
     ``meant`` is true if the transaction has already changed the schema. Slow statements are then expected, as in a
     table rebuild, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The
-    applier interrupts without setting a reason, and the statement is then run again. ``moves`` means that a
-    ``movable`` SELECT was interrupted so that it runs on a reader.
+    applier interrupts without setting a reason, and the statement is then run again.
     """
 
-    __slots__ = ("_endless", "_interrupted", "_since", "_sql", "meant", "movable", "moves", "stopped")
+    __slots__ = ("_endless", "_interrupted", "_since", "_sql", "meant", "stopped")
 
-    def __init__(self, sql: str, *, meant: bool, movable: bool = False) -> None:
+    def __init__(self, sql: str, *, meant: bool) -> None:
         self._sql = sql
         self._endless: bool | None = None
         self._since = monotonic()
         self.meant = meant
-        self.movable, self.moves = movable, False
         self.stopped: str | None = None
         self._interrupted: float | None = None
 
@@ -44,10 +40,6 @@ class Running:
     def seconds(self) -> float:
         """The time for which the statement has run."""
         return monotonic() - self._since
-
-    def is_worth_moving(self, turn: Turn) -> bool:
-        """Return whether the turn's movable SELECTs have taken longer than repeating its other statements would."""
-        return self.movable and turn.timer.reading + self.seconds > max(_MOVE_AFTER_SECONDS, turn.timer.replay)
 
     def ignores_interrupt(self) -> bool:
         """Return whether the statement has kept running for more than a second after being interrupted.

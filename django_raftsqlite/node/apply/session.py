@@ -10,7 +10,7 @@ from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
-from ..api import Allowance, LeaseLost, RowLocked, Urgency
+from ..api import Allowance, LeaseLost, Urgency
 from ..cluster.lease import LeaseQueue, Turn
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
@@ -52,28 +52,25 @@ class LocalSession:
         self._seen: SeenChanges | None = None
         self._over = False
         self._in_transaction = True
+        self.meets_locks = turn.meets_locks
         self.base = self._enter()
 
     @property
     def claim(self) -> bytes:
         return self._turn.claim
 
-    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
-        (result,) = self.repeat([statement], movable=movable)
+    def execute(self, statement: Statement) -> Result:
+        (result,) = self.repeat([statement])
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement], *, movable: bool = False) -> list[Result | StatementError]:
+    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
             self._turn.last = statements[-1].sql
-        try:
-            results, self._in_transaction = self._lane.execute(self._turn, statements, movable=movable)
-        except RowLocked as blocked:
-            self._lease_queue.blocked(self._turn, blocked.wanted)
-            raise
+        results, self._in_transaction = self._lane.execute(self._turn, statements)
         if results and self._lease_queue.awaited and isinstance(results[-1], Result):
             results[-1].awaited = True
         return results

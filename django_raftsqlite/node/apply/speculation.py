@@ -22,9 +22,9 @@ from ...sqlite.entry import (
     result_digest,
 )
 from ...sqlite.errors import NodeFault, StatementError
-from ...sqlite.replay.row_locks import Blocked
+from ...sqlite.trial.locking import REPLAY
 from ...sqlite.trial.scratch import Scratch
-from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead, StepsAside
+from ..api import Ended, LeaseLost, Moved, StepsAside
 from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
@@ -42,8 +42,8 @@ the others again, so the limit bounds that repeated work.
 MAX_WORK_SECONDS = 0.05  # If a transaction took longer on scratch, or its encoding is larger, then the next
 MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
 
-SETTLED_SHARE = 0.2
-"""About the share of its first run's time that a statement takes again, once it is settled or dropped."""
+PINNED_SHARE = 0.2
+"""About the share of its first run's time that a statement takes again, once it is pinned or dropped."""
 
 Ran = Result | StatementError
 
@@ -125,18 +125,16 @@ class ScratchLane:
             finally:
                 turn.timer.end_work(replayed=0.0)
 
-    def execute(
-        self, turn: Turn, statements: Sequence[Statement], *, movable: bool = False
-    ) -> tuple[list[Ran], bool]:
+    def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
         """Run statements on scratch, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled scratch back,
-        SlowRead if ``movable``, and LeaseLost; in all cases, none of the transaction's changes remain on scratch.
+        and LeaseLost; in both cases, none of the transaction's changes remain on scratch.
         """
         results: list[Ran] = []
-        with self._mutex, _Working(self, turn, movable=movable) as work:
+        with self._mutex, _Working(self, turn) as work:
             for statement in statements:
-                running = self._running = Running(statement.sql, meant=self._scratch.changed_schema, movable=movable)
+                running = self._running = Running(statement.sql, meant=self._scratch.changed_schema)
                 try:
                     result = self._scratch.execute(statement)
                     if running.stopped is not None:  # the interrupt came during the statement's last step
@@ -150,8 +148,6 @@ class ScratchLane:
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
                         break
-                    if interrupted and running.moves:
-                        raise SlowRead from None
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
                         turn.needs_committed = True
@@ -163,8 +159,8 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
-            if turn.timer.allowance.steps_aside == StepsAside.BUSY and _will_be_settled(statements, results):
-                work.replayed = SETTLED_SHARE
+            if turn.timer.allowance.steps_aside == StepsAside.BUSY and _is_cheap_to_replay(statements, results):
+                work.replayed = PINNED_SHARE
             return results, self._scratch.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
@@ -183,18 +179,12 @@ class ScratchLane:
             if running.stopped is not None:
                 self._scratch.interrupt()
                 return running.stopped if running.ignores_interrupt() else None
-            if wanted and running.is_worth_moving(turn):
-                running.moves = True
-                self._scratch.interrupt()
         return None
 
     def open_foreign_keys(self, turn: Turn) -> bool:
         """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
-            if self._scratch.deferred_violations():
-                return True
-            self._scratch.check_references()
-            return False
+            return bool(self._scratch.deferred_violations())
 
     def leave(self, turn: Turn) -> None:
         """Roll the turn's transaction back if still on scratch. Never raises. Call from the transaction's thread."""
@@ -390,9 +380,7 @@ class ScratchLane:
                 return None  # SQLite ignores the pragma within a transaction
             scratch.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
-        holders = scratch.record(turn.author.locker)
-        if holders.has_segments:
-            turn.timer.idle_longer()
+        scratch.record(takes_locks=turn.author.takes_locks, meets_locks=turn.meets_locks)
         return base
 
     def _again(self, committing: Committing) -> bool:
@@ -432,11 +420,11 @@ class ScratchLane:
         self._check(turn)
 
 
-def _will_be_settled(statements: Sequence[Statement], results: list[Ran]) -> bool:
-    """Return whether a new statement has run that a read committed transaction drops or settles at its next pause."""
-    if len(statements) != 1 or statements[0].expect is not None:
+def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> bool:
+    """Return whether a new statement has run that a read committed transaction leaves out or pins when it replays."""
+    if not results or statements[-1].expect is not None or statements[-1].sql == REPLAY:
         return False
-    return isinstance(results[0], StatementError) or results[0].footprint is None or results[0].footprint.quick
+    return isinstance(results[-1], StatementError) or results[-1].footprint is None or results[-1].footprint.quick
 
 
 class _Working:
@@ -446,12 +434,11 @@ class _Working:
     a generator because a class is faster, and every statement uses one.
     """
 
-    __slots__ = ("_lane", "_movable", "_turn", "replayed")
+    __slots__ = ("_lane", "_turn", "replayed")
 
-    def __init__(self, lane: ScratchLane, turn: Turn, *, movable: bool = False) -> None:
+    def __init__(self, lane: ScratchLane, turn: Turn) -> None:
         self._lane = lane
         self._turn = turn
-        self._movable = movable
         self.replayed = 1.0
 
     def __enter__(self) -> _Working:
@@ -460,13 +447,11 @@ class _Working:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._turn.timer.end_work(replayed=self.replayed, movable=self._movable)
+        self._turn.timer.end_work(replayed=self.replayed)
         if isinstance(exc_info[1], BaseException) and is_interruption(exc_info[1]):
             self._turn.moved = True
             self._lane._scratch.recover(exc_info[1])
             return
-        if isinstance(exc_info[1], Blocked):
-            raise RowLocked(*exc_info[1].args) from None
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
             self._lane._scratch_back()

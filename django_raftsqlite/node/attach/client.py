@@ -79,7 +79,8 @@ class AttachedNode:
     staleness = _remote("staleness", Backend.staleness)
     reach = _remote("reach", Backend.reach)
     wait_for_entry = _remote("entry", Backend.wait_for_entry)
-    wait_for_row = _remote("row", Backend.wait_for_row)
+    lock_rows = _remote("lock_rows", Backend.lock_rows)
+    renew_row_locks = _remote("renew_row_locks", Backend.renew_row_locks)
     verify = _remote("verify", Backend.verify)
     claim_backup = _remote("claim_backup", Backend.claim_backup)
     snapshot = _remote("snapshot", Backend.snapshot)
@@ -101,10 +102,6 @@ class AttachedNode:
             self._return_socket(sock)
         return outcome
 
-    def execute_claims(self, requests: Sequence[Request], *, timeout: float) -> Sequence[str]:
-        ended: Sequence[str] = self._call(["claims", [*map(wire.encode_request, requests)], timeout], timeout)
-        return ended
-
     def begin(
         self,
         pragmas: Mapping[str, int],
@@ -118,8 +115,8 @@ class AttachedNode:
         sock = self._borrow_socket()
         try:
             message = ["begin", dict(pragmas), reason, timeout, nowait, allowance, author]
-            base, claim = self._converse(sock, message, timeout)
-            session = AttachedSession(self, sock, Base(*base), claim)
+            base, claim, meets_locks = self._converse(sock, message, timeout)
+            session = AttachedSession(self, sock, Base(*base), claim, meets_locks)
             on_interruption(session._disconnect)
         except BaseException as error:
             if is_interruption(error):
@@ -308,21 +305,22 @@ class AttachedSession:
     The class implements :class:`~django_raftsqlite.node.api.BackendSession`. Each instance has its own socket.
     """
 
-    def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes) -> None:
+    def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes, meets_locks: bool) -> None:
         self._node = node
         self._socket: socket.socket | None = sock
         self._in_transaction = True
         self.base = base
         self.claim = claim
+        self.meets_locks = meets_locks
 
-    def execute(self, statement: Statement, *, movable: bool = False) -> Result:
-        (result,) = self.repeat([statement], movable=movable)
+    def execute(self, statement: Statement) -> Result:
+        (result,) = self.repeat([statement])
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement], *, movable: bool = False) -> list[Result | StatementError]:
-        message = ["run", [statement_to_builtins(statement) for statement in statements], movable]
+    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
+        message = ["run", [statement_to_builtins(statement) for statement in statements]]
         results, self._in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 

@@ -18,7 +18,7 @@ from ...common.shortages import is_reserved, log_shortage, outlives_shortages, s
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
-from ..api import Allowance, Author, Moved, RowLocked
+from ..api import Allowance, Author, Moved
 from ..cluster.lease import Turn
 from ..requests import Request
 from ..status_types import NodeStatus
@@ -149,8 +149,8 @@ class _Connection:
             "open_origin": (self._open_origin, _LAST),
             "close_origin": (host.close_origin, None),
             "execute": (self._execute, _LAST),
-            "claims": (self._execute_claims, _LAST),
-            "row": (host.wait_for_row, _LAST),
+            "lock_rows": (host.lock_rows, _LAST),
+            "renew_row_locks": (host.renew_row_locks, _LAST),
             "begin": (self._begin, 2),
             "run": (self._run, None),
             "seal": (self._seal, None),
@@ -246,9 +246,6 @@ class _Connection:
     def _execute(self, *request: Any, timeout: float) -> bytes:
         return encode_outcome(self._host.execute(_checked(request), timeout=timeout))
 
-    def _execute_claims(self, requests: Sequence[Any], timeout: float) -> Sequence[str]:
-        return self._host.execute_claims([*map(_checked, requests)], timeout=timeout)
-
     def _begin(self, *arguments: Any, timeout: float) -> Any:
         pragmas, reason, nowait, allowance, author = arguments
         self._rollback()
@@ -262,12 +259,12 @@ class _Connection:
             author=Author(*author),
         )
         self._session = self._host.begin_turn(turn, pragmas, timeout=timeout)
-        return tuple(self._session.base), self._session.claim
+        return tuple(self._session.base), self._session.claim, self._session.meets_locks
 
-    def _run(self, statements: list[Any], movable: bool = False) -> Any:
+    def _run(self, statements: list[Any]) -> Any:
         """Run the statements in the session. Return the results, and whether the transaction is still open."""
         session = self._need_session()
-        results = session.repeat([make_statement(statement) for statement in statements], movable=movable)
+        results = session.repeat([make_statement(statement) for statement in statements])
         return [wire.encode_ran(result) for result in results], session.in_transaction
 
     def _resume(self) -> Any:
@@ -281,24 +278,23 @@ class _Connection:
     def _seal(self) -> Any:
         """End the transaction's statements and free the scratch connection, but keep the write lease for the commit.
 
-        Return None on success, or an encoded error that leaves the transaction open: StatementError, RowLocked or
-        Moved.
+        Return None on success, or an encoded error that leaves the transaction open: StatementError or Moved.
         """
         try:
             self._need_session().seal()
-        except (StatementError, RowLocked, Moved) as error:
+        except (StatementError, Moved) as error:
             return wire.encode_error(error)
         return None
 
     def _commit(self, *request: Any, timeout: float) -> Any:
         """Commit the client's transaction. Return (None, encoded outcome) or (encoded error, None).
 
-        The error leaves the transaction open. It is a StatementError, RowLocked or Moved.
+        The error leaves the transaction open. It is a StatementError or Moved.
         """
         session = self._need_session()
         try:
             outcome = session.commit(_checked(request), timeout=timeout)
-        except (StatementError, RowLocked, Moved) as error:
+        except (StatementError, Moved) as error:
             return wire.encode_error(error), None
         except BaseException:
             self._rollback()

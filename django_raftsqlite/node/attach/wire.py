@@ -22,6 +22,7 @@ from ... import exceptions
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, raise_if_interruption
 from ...sqlite.entry import (
+    Candidates,
     Footprint,
     ItemKind,
     NewIds,
@@ -29,17 +30,17 @@ from ...sqlite.entry import (
     RequestId,
     Result,
     RowLock,
-    RowNames,
     decode_result,
     encode_result,
     pack,
     unpack,
 )
 from ...sqlite.errors import StatementError
-from ..api import Ended, LeaseLost, Moved, RowLocked, SlowRead
+from ..api import Ended, LeaseLost, Moved
+from ..lock_messages import Access
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 13
+PROTOCOL = 14
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.
@@ -292,41 +293,42 @@ def _set_timeout(sock: socket.socket, seconds: float | None) -> None:
 def encode_request(request: Request) -> tuple[Any, ...]:
     """Convert a write request to a tuple for the socket. The payload is already bytes, and is not encoded again."""
     name, kind = request.id.to_bytes(), int(request.kind)
-    return name, kind, request.payload, request.solo, request.lease, request.sent, request.parts_left
+    return name, kind, request.payload, request.solo, request.lease, request.sent, request.parts_left, request.access
 
 
 def decode_request(value: Sequence[Any]) -> Request:
     """Return the request that :func:`encode_request` encoded as ``value``."""
-    name, kind, payload, solo, lease, sent, parts_left = value
+    name, kind, payload, solo, lease, sent, parts_left, access = value
     request = RequestId(name[:16], int.from_bytes(name[16:], "big"))
-    return Request(request, payload, solo=solo, lease=lease, sent=sent, kind=ItemKind(kind), parts_left=parts_left)
+    decoded = Request(request, payload, solo=solo, lease=lease, sent=sent, kind=ItemKind(kind), parts_left=parts_left)
+    decoded.access = Access.decode(access)
+    return decoded
 
 
 def encode_ran(ran: Result | StatementError) -> Any:
     """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
-        return ran.code, ran.message, ran.kind
+        return ran.code, ran.message, ran.kind, ran.locks
     return encode_result(ran), ran.new_ids, ran.footprint, ran.awaited
 
 
 def decode_ran(value: Any) -> Result | StatementError:
     """Return the result or error that :func:`encode_ran` encoded as ``value``."""
     if isinstance(value[0], int):
-        return StatementError(*value)
+        error = StatementError(*value[:3])
+        error.locks = [*map(RowLock._make, value[3])]
+        return error
     result, new_ids, footprint = decode_result(value[0]), value[1], value[2]
     assert result is not None
     result.new_ids, result.awaited = new_ids and NewIds(*new_ids), value[3]
     if footprint is not None:
-        locks, digest, pinned, quick, existing, referring, *rest = footprint
-        names = [*map(RowNames._make, existing)], [*map(RowNames._make, referring)]
-        locks, pinned = [*map(RowLock._make, locks)], pinned and Pinned(*pinned)
-        result.footprint = Footprint(locks, digest, pinned, quick, *names, *rest)
+        locks, references, pinned, candidates, *rest = footprint
+        named = pinned and Pinned(*pinned), candidates and Candidates(*candidates)
+        result.footprint = Footprint([*map(RowLock._make, locks)], references, *named, *rest)
     return result
 
 
-_NAMED: dict[str, Any] = {
-    each.__name__: each for each in (OriginClosed, Moved, SlowRead, LeaseLost, Ended, HostBusy)
-} | {
+_NAMED: dict[str, Any] = {each.__name__: each for each in (OriginClosed, Moved, LeaseLost, Ended, HostBusy)} | {
     name: getattr(exceptions, name)
     for name in (
         "DataError",
@@ -346,8 +348,6 @@ def encode_error(error: Exception) -> list[Any]:
         return ["error", "StatementError", error.code, error.message, error.kind]
     if isinstance(error, exceptions.Unavailable):
         return ["error", "Unavailable", str(error), error.reason, error.long_outage]
-    if isinstance(error, RowLocked):
-        return ["error", "RowLocked", error.wanted, error.granted, error.by]
     for name, known in _NAMED.items():
         if type(error) is known:
             return ["error", name, str(error)]
@@ -359,8 +359,6 @@ def decode_error(answer: list[Any]) -> Exception:
     _, name, *arguments = answer
     if name == "StatementError":
         return StatementError(*arguments)
-    if name == "RowLocked":
-        return RowLocked(*arguments)
     if name == "Unavailable":
         unavailable = exceptions.Unavailable(*arguments[:2])
         unavailable.long_outage = any(arguments[2:])

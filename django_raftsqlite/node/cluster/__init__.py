@@ -3,7 +3,7 @@
 The path of a write:
 
 - ``lease`` queues this node's transactions for the write lease.
-- ``turn_timer`` decides when a transaction should let the others pass, and ``utilization`` adds the turns up.
+- ``turn_timer`` decides when a transaction should let the others pass.
 - ``groupcommit`` delays COMMITs briefly, so that several share a log entry.
 - ``leader_client`` sends requests, lease claims and read barriers to the leader.
 - ``health`` records whether this node refuses requests, and why.
@@ -17,6 +17,7 @@ Reads, locks and transactions:
 
 - ``staleness`` computes an upper bound on the age of this node's state.
 - ``read_lease`` asks for this node's read lease, and renews it.
+- ``leader_locks`` connects the lock manager to the leader's messages and log.
 - ``overdue_locks`` decides when the leader writes an entry only so that locks can expire.
 - ``transactions`` lists the open transactions, and ends one on any member at an operator's request.
 

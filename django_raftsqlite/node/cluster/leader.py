@@ -12,9 +12,12 @@ from ...common.clock import monotonic
 from ...common.protocols import CLOCK_SINCE
 from ...raft.config import RaftView
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
+from ..lock_messages import ANY_TABLE, Access
 from ..messages import Host, Message, RaftPort
+from ..rows.hints import HintFile
 from ..telemetry.clocks import DeadlineClock, LogTime
 from .health import Health
+from .leader_locks import LeaderLocks
 from .responsiveness import Responsiveness
 from .sequencer import LOCK_TICK, Lease, Refusal, Sequencer, Write
 
@@ -30,7 +33,7 @@ SENDING_SECONDS = 1.0  # the longest gap between two parts of a large transactio
 
 
 RECLAIM_SECONDS = 0.5
-"""The time, in seconds, that a new leader waits for the members to resend pending requests and lease claims."""
+"""The time, in seconds, that a new leader waits for the members to resend requests, lease claims and row locks."""
 
 
 def waits_for_copies(members: Collection[str]) -> str:
@@ -46,7 +49,8 @@ class Leader:
     """The component that orders writes and grants the write lease while this node leads, and is idle otherwise.
 
     A new leader does not know which node holds the lease. Until the members have resent their claims and pending
-    requests, only COMMITs enter the log and no lease is granted. Otherwise the rows that a transaction has read under
+    requests, only its COMMITs enter the log, and no lease or row lock is granted.
+    Otherwise the rows that a transaction has read under
     the lease could change. The wait is short, because safety does not depend on it.
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
@@ -68,6 +72,7 @@ class Leader:
         lease_timeout: float | None,
         deadline_clock: DeadlineClock,
         log_time: LogTime,
+        hint_file: HintFile,
     ) -> None:
         self._host = host
         self._leader_client = leader_client
@@ -82,6 +87,7 @@ class Leader:
         self._revokes = lease_timeout is not None
         self._responsiveness = Responsiveness(raft)
         self.sequencer = Sequencer()
+        self.row_locks = LeaderLocks(host, raft, self.sequencer, leader_client.answer, hint_file)
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.stopped = False
         self._health = health
@@ -93,6 +99,7 @@ class Leader:
     def on_view(self, view: RaftView) -> None:
         """Handle a change of this member's role, term or connections to other members."""
         before, self.view = self.view, view
+        self.row_locks.on_view(view)
         if before.role == "leader" and (view.role != "leader" or view.term != before.term):
             self.sequencer.clear()
             self._in_flight.clear()
@@ -132,6 +139,7 @@ class Leader:
                 self._refuse(refusal)
             self._revoke_if_silent(monotonic())
             self._watch_parts()
+            self.row_locks.tick()
             self.dispatch()
         else:
             self._log_time.now()  # keep the log time running, so that it does not jump when this node is elected
@@ -154,7 +162,7 @@ class Leader:
                 self._on_part(holder.id)
 
     def _lags(self, claim: Lease) -> bool:
-        return self._responsiveness.lags(claim, monotonic())
+        return self.row_locks.manager.is_catching_up or self._responsiveness.lags(claim, monotonic())
 
     def _blocked(self) -> str | None:
         """Return the reason why no write can enter the log, or None."""
@@ -239,42 +247,62 @@ class Leader:
         return now - sending[1], holder.who
 
     def dispatch(self) -> None:
-        """Propose the next entry, grant the lease, and notify the holder of waiting requests, where possible."""
+        """Propose the next entry, grant row locks and the lease, and notify its holder of waiting requests."""
         self._arrived = False
-        if self.view.role != "leader" or not self.view.established or self.stopped or not self.sequencer:
+        if self.view.role != "leader" or not self.view.established or self.stopped:
             return
-        waits = bool(self._awaited_members) and monotonic() < self._wait_until
-        self.sequencer.pass_over(self._lags)
-        while not self._in_flight and self._health.stuck is None and self._host.may_propose():
-            batch, solo = self.sequencer.next_batch(commits_alone=waits)
-            if not batch:
-                break
-            batch = [write for write in batch if self._may_enter(write)]
-            if not batch:
-                continue
-            self._time = max(self._time, self._log_time.now())
-            wall = time.time_ns() // 1_000_000 if self._host.protocol_used >= CLOCK_SINCE else 0
-            entry = encode_entry(Entry(self._time, tuple(write.item for write in batch), solo, wall))
-            place = self._raft.propose(entry)
-            if place is None:
-                break  # leadership is lost: the next view shows that, and every node resends its requests
-            self._in_flight[place[0]] = [write.request for write in batch]
-            self._responsiveness.proposed(place[0], monotonic())
-            for source in {write.source for write in batch}:
-                self._raft.awaited_by(source)
-        if self.sequencer:
+        waits = self._follow_lease()
+        if self.sequencer or self.sequencer.holder:
+            self._propose(commits_alone=waits)
             self._pass_lease(grants=not waits)
+        self.row_locks.send_answers()
+
+    def _follow_lease(self) -> bool:
+        """Tell the lock manager whether it may grant. Return whether this leader still waits for the members."""
+        waits = monotonic() < self._wait_until and bool(self._awaited_members or self.row_locks.awaits_reports)
+        self.row_locks.follow_lease(may_grant=not waits)
+        return waits
+
+    def _propose(self, *, commits_alone: bool) -> None:
+        while True:
+            self.sequencer.pass_over(self._lags)
+            self.row_locks.store_counters()
+            if self._in_flight or self._health.stuck is not None or not self._host.may_propose():
+                return
+            batch, solo = self.sequencer.next_batch(commits_alone=commits_alone)
+            if not batch:
+                return
+            batch = [write for write in batch if self._may_enter(write)]
+            items = self.row_locks.judge(batch, self._raft.view.last_index + 1)
+            for entry, alone in [(items[:-1], False), (items[-1:], True)] if solo else [(items, False)]:
+                if entry and not self._append(entry, batch, solo=alone):
+                    return  # leadership is lost: the next view shows that, and every node resends its requests
+            self._follow_lease()
+
+    def _append(self, items: list[Item], batch: list[Write], *, solo: bool) -> bool:
+        self._time = max(self._time, self._log_time.now())
+        wall = time.time_ns() // 1_000_000 if self._host.protocol_used >= CLOCK_SINCE else 0
+        place = self._raft.propose(encode_entry(Entry(self._time, tuple(items), solo, wall)))
+        if place is None:
+            return False
+        self._in_flight[place[0]] = [write.request for write in batch if write.item.payload]
+        self._responsiveness.proposed(place[0], monotonic())
+        for source in {write.source for write in batch}:
+            self._raft.awaited_by(source)
+        return True
 
     def _pass_lease(self, *, grants: bool) -> None:
-        self.sequencer.pass_over(self._lags)
         # A leader that was suspended may have been deposed meanwhile, and must not grant the new leader's lease.
         grants = grants and self.sequencer.lease_is_next and self._raft.has_quorum_contact
         while grants and (lease := self.sequencer.next_grant(monotonic())) is not None:
+            self._follow_lease()
             self._send_grant(lease)
         self._recall_lease()
 
     def _send_grant(self, lease: Lease) -> None:
         message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
+        if self.row_locks.manager.table.holders:
+            message["has_locks"] = True
         self._raft.awaited_by(lease.source)
         if not self._leader_client.answer(lease.source, message):
             self.sequencer.release(lease.id)
@@ -328,12 +356,17 @@ class Leader:
             self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, peer, deadline))
             self._arrived = True
             return
-        write = Write(message["id"], item, message["solo"], peer, deadline)
+        access = None if kind in {ItemKind.PART, ItemKind.LOCK} else Access.decode(message.get("access", ANY_TABLE))
+        write = Write(message["id"], item, message["solo"], peer, deadline, access)
         # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
         parts_left = message.get("parts_left", 0)  # 0.4.0 does not send the key
         if new and (why := self.disk_space_refusal(item, self.sequencer.known, parts_left)) is not None:
             self._refuse(Refusal(peer, write.request, "full", why))
+            return
+        is_direct = kind is ItemKind.TRANSACTION and message["lease"] is None
+        if new and is_direct and access and not access.owner and not self.row_locks.manager.admits(access):
+            self._refuse(Refusal(peer, write.request, "row locks", ""))  # which saves an entry
             return
         if message["lease"] is None:
             self.sequencer.submit(write)
@@ -381,6 +414,13 @@ class Leader:
         """Record that a member has resent its pending requests and lease claims, which a new leader waits for."""
         if self.view.role == "leader" and message["term"] == self.view.term:
             self._awaited_members.discard(peer)
+            self.row_locks.on_owners(peer, message)
+            self.dispatch()
+
+    def on_row_locks(self, peer: str, message: Message) -> None:
+        """Handle a member's request to the lock manager, or a renewal."""
+        if self.view.role == "leader" and message["term"] == self.view.term:
+            (self.row_locks.on_call if "call" in message else self.row_locks.on_renewal)(peer, message)
             self.dispatch()
 
     def on_release(self, _peer: str, message: Message) -> None:

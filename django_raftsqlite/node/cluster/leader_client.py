@@ -15,8 +15,11 @@ from typing import Protocol
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
+from ..lock_messages import ANY_TABLE, Action
 from ..messages import Host, Message, RaftPort
 from ..requests import PendingRequest, Requests
+from ..rows.hints import HintFile
+from ..rows.lock_client import LockClient, PendingCall
 from ..telemetry.clocks import DeadlineClock, LogTime
 from ..threads import Applied, Latch
 from .health import Health, RequestRefused
@@ -129,6 +132,7 @@ class LeaderClient:
         deadline_clock: DeadlineClock,
         health: Health,
         read_lease: ReadLeaseClient,
+        hint_file: HintFile,
     ) -> None:
         self._host = host
         self._applied = applied
@@ -156,8 +160,16 @@ class LeaderClient:
         self._session = 0  # incremented whenever the leader or the session to the leader changes
         self._view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
         self.leader = Leader(
-            host, raft, self, health, lease_timeout=lease_timeout, deadline_clock=deadline_clock, log_time=log_time
+            host,
+            raft,
+            self,
+            health,
+            lease_timeout=lease_timeout,
+            deadline_clock=deadline_clock,
+            log_time=log_time,
+            hint_file=hint_file,
         )
+        self.row_locks = LockClient(self._to_leader)
         self._handlers: dict[str, Callable[[str, Message], None]] = {
             "node.submit": self.leader.on_submit,
             "node.lease": self.leader.on_lease,
@@ -171,6 +183,10 @@ class LeaderClient:
             "node.held": self._on_held,
             "node.barrier": self.leader.on_barrier,
             "node.barrier_ok": self._on_barrier_ok,
+            "node.rows_call": self.leader.on_row_locks,
+            "node.rows_renewal": self.leader.on_row_locks,
+            "node.rows_answer": self.row_locks.on_answer,
+            "node.rows_hint": self.leader.row_locks.on_hint,
             RETURN: self.leader.on_read_lease_returned,
         }
 
@@ -183,9 +199,21 @@ class LeaderClient:
             if refused is not None and not (refused.reason == "stuck" and attempt.sent):
                 self._requests.refuse(attempt, refused)
                 continue
+            access = attempt.request.access
+            if access.number and (why := self.row_locks.begin_commit(access.owner)) and not attempt.sent:
+                self._requests.refuse(attempt, RequestRefused("ended", why))
+                continue
             if attempt.request.lease is None:
                 self._lease.spare()
             self._send_request(attempt)
+
+    def lock_rows(self, pending: PendingCall) -> None:
+        """Send a request to the lock manager."""
+        if (refused := self._health.refusal()) is not None and pending.call.action is not Action.RELEASE:
+            pending.set(refused)
+            return
+        self._lease.spare()
+        self.row_locks.request(pending)
 
     def open_origin(self, opening: PendingItem) -> None:
         """Send the leader a log item that registers an origin, starts a check of the data, or records a backup.
@@ -296,12 +324,14 @@ class LeaderClient:
         for opening in self._openings:
             opening.set(RequestRefused(why, reason))
         self._openings.clear()
+        self.row_locks.refuse(RequestRefused(why, reason))
         self._claim = None
         if claim is not None:
             self._lease.refused(claim.id, why, reason)
         if why == "failed":
             self.leader.stop()
         elif why == "stopped":
+            self.leader.row_locks.leave(self._address)
             barriers = [*self._waiting_barriers, *self._flying_barriers]
             self._waiting_barriers.clear()
             self._flying_barriers.clear()
@@ -323,7 +353,8 @@ class LeaderClient:
             self._resend()
             for claim in tuple(self._unreleased):
                 self._host.release_lease(claim)  # through the host, so that it overtakes no COMMIT
-            self._to_leader({"type": "node.told"})
+            if view.leader is not None:
+                self._to_leader({"type": "node.told", **self.row_locks.on_leader(view.term)})
         early, self._early = self._early, []
         for peer, message in early:
             with suppress(KeyError, TypeError, ValueError):  # a malformed message must not cost the others
@@ -360,6 +391,8 @@ class LeaderClient:
             or self._waiting_barriers
             or self._flying_barriers
             or self.leader.sequencer
+            or self.leader.row_locks.manager
+            or self.row_locks.owners
             or (claim is not None and (claim.held is None or claim.deferred is not None))
         )
 
@@ -367,6 +400,7 @@ class LeaderClient:
         """Handle deadlines and resends. Call this about every 50 ms while :attr:`waits` is true."""
         now = monotonic()
         self.leader.tick()
+        self.row_locks.tick()
         if now - self._resent >= RESEND_INTERVAL_SECONDS:
             self._resend()
         self._send_barriers()
@@ -412,6 +446,7 @@ class LeaderClient:
                 "parts_left": request.parts_left,
                 "lease": request.lease,
                 "again": attempt.sent > 1,
+                **({} if request.access == ANY_TABLE else {"access": request.access}),
                 "budget": max(attempt.deadline - self._deadline_clock.now(), 0.0),
             }
         )
@@ -501,6 +536,7 @@ class LeaderClient:
 
     def _on_granted(self, peer: str, message: Message) -> None:
         claim, index = self._claim, message["index"]
+        self.row_locks.has_locks = bool(message.get("has_locks"))
         if claim is None or claim.id != message["lease"]:
             self._to_leader({"type": "node.release", "lease": message["lease"]})
         elif self._view.leader not in {peer, None}:

@@ -8,29 +8,23 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import filterfalse
 from math import inf
 from operator import attrgetter
 
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
-from ...sqlite.entry import RowLock
-from ...sqlite.replay.row_locks import Holders
 from ...sqlite.text import shortened
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
 from ..messages import Host
-from ..rows.convoys import Convoys
+from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
 from .turn_timer import TurnTimer
-from .utilization import Utilization
 
 UNUSABLE_LEASE_SECONDS = 0.1
 """The time, in seconds, that a node may keep the lease while it is still applying earlier log entries.
 
 The limit applies only while other nodes wait for the lease.
 """
-FEW_WAITERS = 4
-"""The most waiters for the turn beside which a transaction idles longer because it has just waited for a row."""
 
 
 class TurnDenied(Exception):
@@ -65,6 +59,7 @@ class Turn(Latch[int | TurnDenied]):
     The code that runs statements on scratch maintains the other attributes:
 
     - ``lost`` is the reason why the turn was revoked.
+    - ``meets_locks`` means that other transactions may have row locks.
     - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
     """
@@ -78,6 +73,7 @@ class Turn(Latch[int | TurnDenied]):
         "gone",
         "last",
         "lost",
+        "meets_locks",
         "moved",
         "needs_committed",
         "nowait",
@@ -110,11 +106,11 @@ class Turn(Latch[int | TurnDenied]):
         self.committing = False
         self.claim = b""
         self.lost: str | None = None
-        self.moved = False
+        self.moved = self.meets_locks = False
         self.needs_committed = author.needs_committed
         self.began = monotonic()
         self.since = self.began - author.age
-        self.place = not author.has_priority, self.began - author.waited
+        self.place = self.began - author.waited
 
     @property
     def state(self) -> str:
@@ -139,8 +135,7 @@ class Turn(Latch[int | TurnDenied]):
 class LeaseQueue:
     """This node's queue of transactions that wait for the write lease, in order of arrival.
 
-    A transaction that returns to its row locks goes first, since the others might only queue for its rows.
-    Autocommit writes alternate with the other newcomers, so that they do not wait behind a whole crowd.
+    Autocommit writes alternate with the transactions, so that they do not wait behind a whole crowd.
 
     The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
     If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
@@ -160,7 +155,6 @@ class LeaseQueue:
         host: Host,
         held: Callable[[float], object] = lambda _seconds: None,
         lease_timeout: float | None = None,
-        holders: Callable[[], Holders] = Holders,
     ) -> None:
         """Create the queue.
 
@@ -172,8 +166,6 @@ class LeaseQueue:
         self._closes = inf  # when the last turn must end, once the host is about to exit
         self._mutex = threading.Lock()
         self._waiting: deque[Turn] = deque()
-        self._convoys = Convoys(holders)
-        self._held_back: list[Turn] = []  # the turns that wait for the end of a convoy
         self._holder: Turn | None = None
         self._autocommit_is_due = False
         self._claim: bytes | None = None
@@ -195,7 +187,7 @@ class LeaseQueue:
     def waiting(self) -> list[str]:
         """Describe the transactions that are currently waiting on this node, in order. Any thread."""
         with self._mutex:
-            return [str(turn) for turn in (*self._waiting, *self._held_back)]
+            return [str(turn) for turn in self._waiting]
 
     def utilization(self) -> float:
         """Return the share of the last minute for which a transaction of this node had the turn. Any thread."""
@@ -231,42 +223,13 @@ class LeaseQueue:
             if turn.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
                 raise LeaseTimeout(f"database is locked (NOWAIT): the write lease is held by {first}")
-            insort(self._held_back if self._would_join_convoy(turn) else self._waiting, turn, key=attrgetter("place"))
+            insort(self._waiting, turn, key=attrgetter("place"))
             self._next()
 
-    def blocked(self, turn: Turn, lock: RowLock) -> None:
-        """Note that the holder must wait for a row, so that its equals do not prolong a convoy."""
-        with self._mutex:
-            if turn.author.is_brief and self._convoys.note_blocked(turn.what, lock):
-                self._divide_waiters()
-
-    def follow_convoys(self) -> None:
-        """Let the turns go on whose convoys have ended. Any thread calls this after an entry, and at each tick."""
-        if self._convoys:
-            with self._mutex:
-                if self._convoys.drop_ended():
-                    self._divide_waiters()
-                    self._next()
-
-    @property
-    def held_back(self) -> int:
-        """The number of turns that wait for the end of a convoy."""
-        return len(self._held_back)
-
-    def _would_join_convoy(self, turn: Turn) -> bool:
-        return turn.author.is_brief and turn.what in self._convoys
-
-    def _divide_waiters(self) -> None:
-        turns = sorted([*self._waiting, *self._held_back], key=attrgetter("place"))
-        joins = self._would_join_convoy
-        self._waiting, self._held_back = deque(filterfalse(joins, turns)), list(filter(joins, turns))
-
     def _remove(self, turn: Turn) -> bool:
-        for queue in (self._waiting, self._held_back):
-            if turn in queue:
-                queue.remove(turn)
-                return True
-        return False
+        if is_queued := turn in self._waiting:
+            self._waiting.remove(turn)
+        return is_queued
 
     def begin(self, turn: Turn, index: int) -> bool:
         """Return whether a granted turn may begin, now that this node has applied the log up to ``index``.
@@ -433,8 +396,6 @@ class LeaseQueue:
             turn.claim = self._claim or b""
             turn.began = monotonic()
             turn.timer.start()
-            if turn.author.has_waited_for_row and len(self._waiting) - 1 <= FEW_WAITERS:
-                turn.timer.idle_longer()  # those few probably want the same row
             self._holder = turn
             del self._waiting[place]
             try:
@@ -460,8 +421,6 @@ class LeaseQueue:
             self._return()
 
     def _next_place(self) -> int:
-        if self._waiting[0].author.has_priority:
-            return 0
         autocommits = (place for place, turn in enumerate(self._waiting) if turn.timer.allowance.autocommit)
         place = next(autocommits, 0) if self._autocommit_is_due else 0
         self._autocommit_is_due = not self._waiting[place].timer.allowance.autocommit
@@ -504,9 +463,7 @@ class LeaseQueue:
             if holder is not None:
                 self._lose(holder, text)
             ended = reason in {"failed", "suspect", "stuck", "stopped"}
-            given_up = [
-                turn for turn in (*self._waiting, *self._held_back) if ended or (reason == "locked" and turn.nowait)
-            ]
+            given_up = [turn for turn in self._waiting if ended or (reason == "locked" and turn.nowait)]
             for turn in given_up:
                 self._remove(turn)
                 turn.set(TurnDenied(reason, text))

@@ -7,6 +7,7 @@ from typing import cast
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
+from ..lock_messages import Wait
 from ..messages import Host, MemberReport, Message, RaftPort
 from ..telemetry.clocks import Clocks
 from .aborts import blocked_entry_in
@@ -157,6 +158,8 @@ def _checked(message: Message) -> MemberReport:
         raise ValueError("disk space must be a number of bytes")
     if (turns := message.get("turns")) is not None and [*map(type, turns)] != [float, int, str, str]:
         raise ValueError("turns must be a share, a count, an id and a table")
+    if "row_waits" in message:
+        message["row_waits"] = [*map(Wait.decode, message["row_waits"])]
     release = message.get("release")
     if release and [type(release.get(key)) for key in ("number", "id", "finished")] != [int, str, str]:
         raise ValueError("a release must be a number and two ids")

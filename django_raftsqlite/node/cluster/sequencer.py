@@ -16,6 +16,7 @@ from operator import attrgetter
 
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.replay.locks import is_renewal
+from ..lock_messages import Access
 
 MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024
@@ -36,7 +37,7 @@ class Write:
 
     ``request`` is the request id, which keeps a resent copy from being queued twice. ``source`` is the address of the
     member that sent the item. ``deadline`` is the time, in seconds, at which the write is refused if still queued.
-    The sequencer notes whether the write ``takes_or_releases`` a lock.
+    ``access`` is set if the item changes rows. The sequencer notes whether the write ``takes_or_releases`` a lock.
     """
 
     request: bytes
@@ -44,6 +45,7 @@ class Write:
     solo: bool
     source: str
     deadline: float
+    access: Access | None = None
     takes_or_releases: bool = False
 
 
@@ -264,6 +266,13 @@ class Sequencer:
         """Whether the lease is free, and a claim is first in line."""
         first = self.holder is None and not self._commits and not self._locks
         return first and bool(self._queue) and isinstance(self._queue[0], Lease)
+
+    @property
+    def lease_is_used(self) -> bool:
+        """Whether a transaction may be running under the lease, or has a COMMIT that is not in the log yet."""
+        first = self._queue[0] if self._queue else None
+        is_reclaimed = isinstance(first, Lease) and first.held is not None
+        return self.holder is not None or bool(self._commits) or is_reclaimed
 
     def next_grant(self, now: float) -> Lease | None:
         """Grant the lease to the next claim and return that claim, or None if no claim is due.

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
-from ...sqlite.replay.row_locks import Holders
+from ...sqlite.lock_modes import describe_key
 from ..api import Ended
+from ..lock_messages import ID_LENGTH, Wait
 from ..messages import Message, RaftPort
+from ..rows.lock_client import LockClient
 from ..threads import Latch
 from .lease import LeaseQueue, Turn
 from .member_reports import MemberReports
@@ -38,12 +39,12 @@ class Transactions:
     """The registry of the open write transactions in this node's processes, which an operator can list and end.
 
     A transaction keeps its id when it gives up its turn and requests another, so an ended transaction cannot begin
-    again. The methods are thread-safe and never wait.
+    again. No method waits. Only the loop thread lists and ends transactions, and the other methods are thread-safe.
     """
 
-    def __init__(self, lease_queue: LeaseQueue, address: str = "", holders: Callable[[], Holders] = Holders) -> None:
-        self._address = address
-        self.holders = holders
+    def __init__(self, lease_queue: LeaseQueue, row_locks: LockClient, waits: Callable[[], list[Wait]]) -> None:
+        self._row_locks = row_locks
+        self.waits = waits
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
         self._open: dict[str, Turn] = {}
@@ -74,19 +75,11 @@ class Transactions:
         with self._mutex:
             return list(self._open.values())
 
-    def why_ended(self, name: str) -> str | None:
-        """Return the message for a transaction that was ended by force, or None."""
-        return self._ended.get(name)
-
-    def ended_holders(self) -> list[str]:
-        """Return the transactions that were ended by force, and still have row locks."""
-        return sorted(filter(self._ended.__contains__, self.holders()))
-
     def to_report(self) -> list[tuple[Any, ...]]:
         """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
         with self._mutex:
             turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
-        now, holders = monotonic(), self.holders()
+        now = monotonic()
         listed = [
             (
                 turn.author.transaction,
@@ -98,12 +91,13 @@ class Transactions:
             )
             for turn in turns
         ]
-        paused = [each for each in holders.items() if each[1].node == self._address and each[0] not in self._open]
-        for name, holder in sorted(paused, key=lambda each: each[1].began)[:SHOWN]:
-            other = next(holders.awaited_by(name), None)
-            state = f"waiting for a row of {other}" if other else "idle, with row locks"
-            seconds = round(max(time.time() - holder.began, 0.0), 1)
-            listed.append((name, holder.process, holder.thread, seconds, state, holder.statement))
+        waits = {wait.waiter: wait for wait in reversed(self.waits())}
+        for known in list(self._row_locks.owners.values()):
+            owner, name = known.owner, known.owner.name[:ID_LENGTH]
+            if name not in self._open:
+                state = "committing" if known.is_committing else _state(waits.get(name))
+                seconds = round(owner.age + now - known.heard, 1)
+                listed.append((name, owner.process, owner.thread, seconds, state, owner.statement))
         return sorted(listed, key=lambda each: -each[3])[:SHOWN]
 
     def end(self, name: str, by: str) -> EndResult | None:
@@ -112,25 +106,38 @@ class Transactions:
         with self._mutex:
             turn = self._open.get(name)
             how = next((how for each, how in reversed(self._over) if each == name), None)
-            if how is None and (holder := self.holders().get(name)) is not None and holder.node == self._address:
-                how = STEPPED_ASIDE
+            if (known := self._row_locks.find(name)) is not None:
+                how = HAS_LOCKS
+            elif how != COMMITTED:
+                how = self._row_locks.outcome(name) or how
             if turn is None and how is None:
                 return None
-            if turn is not None and not self._lease_queue.end(turn, why):
+            if (known and known.is_committing) or (turn is not None and not self._lease_queue.end(turn, why)):
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
             if turn is None and name in self._ended:
                 return EndResult(False, f"the transaction {name} has already been ended")
-            if turn is None and how not in {ROLLED_BACK, STEPPED_ASIDE}:
+            if turn is None and how not in {ROLLED_BACK, STEPPED_ASIDE, HAS_LOCKS}:
                 return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
             self._ended[name] = why
+        if known is not None:
+            self._row_locks.end(known.owner.name, why)
         if turn is None and how == ROLLED_BACK:
             return EndResult(False, f"the transaction {name} has already been rolled back")
         what = f"it {how}" if turn is None else f"{turn.who}: {turn.latest}"
         return EndResult(True, f"the transaction {name} was ended: {what}")
 
 
+def _state(wait: Wait | None) -> str:
+    if wait is None:
+        return "idle, with row locks"
+    if not wait.holder:
+        return "waiting for the write lease"
+    return f"waiting for a row of {wait.holder} ({describe_key(wait.table, wait.key)})"
+
+
+HAS_LOCKS = "held or awaited row locks"
 COMMITTED = "is committed"
 ROLLED_BACK = "was rolled back"
 STEPPED_ASIDE = "has stepped aside"

@@ -5,18 +5,12 @@ from __future__ import annotations
 from math import inf
 
 from ...common.clock import monotonic
+from ...common.timing import LOCKING_GRACE_SECONDS, OUTLIVES_HOST_SECONDS
 from ..api import MAX_PAUSE_SECONDS, Allowance, StepsAside, Urgency
 
 ASK_AGAIN_SECONDS = 0.003
 GRACE_SECONDS = 1.0
 """The time that a transaction's process gets to step aside, after which the turn is revoked."""
-LOCKING_GRACE_SECONDS = 3.5
-"""The same for a transaction whose row locks would be lost with the turn. They must survive a stall of 3 s."""
-PUBLISH_AFTER_SECONDS = 0.5
-"""The idle time after which a transaction publishes its row locks even if nobody waits, so as to outlive the host.
-
-The time is no shorter than a watcher's poll, which therefore need not be woken for it.
-"""
 PINNING_FACTOR = 20
 """How many times as long as its statements ran a transaction may take to write its ids into them."""
 
@@ -29,7 +23,6 @@ class TurnTimer:
     - ``allowance`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
     - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on scratch.
-    - ``reading`` is the part of that work that went into SELECTs which could have run on a reader.
 
     The lease queue reports the waiting writers, under its mutex:
 
@@ -43,14 +36,12 @@ class TurnTimer:
         "_asked_at",
         "_began",
         "_idled",
-        "_idles_longer",
         "_takes_locks",
         "_wanted_since",
         "allowance",
         "busy",
         "oldest_waiter",
         "ran",
-        "reading",
         "replay",
         "steps_aside",
         "urgency",
@@ -61,8 +52,8 @@ class TurnTimer:
     def __init__(self, allowance: Allowance, *, takes_locks: bool) -> None:
         self.allowance = allowance
         self._takes_locks = takes_locks
-        self.ran = self.busy = self.steps_aside = self._idles_longer = False
-        self.worked = self.replay = self.reading = 0.0
+        self.ran = self.busy = self.steps_aside = False
+        self.worked = self.replay = 0.0
         self.used = self._began = monotonic()
         self._wanted_since = self.oldest_waiter = inf
         self._idled = 0.0  # the sum of the pauses that have ended while others waited
@@ -73,11 +64,7 @@ class TurnTimer:
 
     def enter_scratch(self) -> None:
         """Record that scratch holds none of the transaction's statements."""
-        self.replay = self.reading = 0.0
-
-    def idle_longer(self) -> None:
-        """Record that a pause would cost much or gain little, as beside a large transaction that would pass."""
-        self._idles_longer = True
+        self.replay = 0.0
 
     def begin_work(self, *, statement: bool = False) -> None:
         """Record the end of a pause."""
@@ -85,13 +72,12 @@ class TurnTimer:
         self._idled += max(self._began - max(self.used, self._wanted_since), 0.0)
         self.busy, self.ran = True, self.ran or statement
 
-    def end_work(self, *, replayed: float, movable: bool = False) -> None:
+    def end_work(self, *, replayed: float) -> None:
         """Record the beginning of a pause. A return would take the share ``replayed`` of the work's time again."""
         self.used, self.busy = monotonic(), False
         seconds = self.used - self._began
         self.worked += seconds
         self.replay += seconds * replayed
-        self.reading += seconds if movable else 0.0
 
     def step_aside(self) -> Urgency:
         """Record that the transaction is stepping aside, and return what the host has asked for."""
@@ -125,7 +111,7 @@ class TurnTimer:
         blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
         working = self.busy or not self.ran or self.steps_aside
         again = (now if working else self._asked_at) + ASK_AGAIN_SECONDS
-        due = max(self.due(limit) if blocks else self._publishes_at, again)
+        due = max(self.due(limit) if blocks else self._reports_at, again)
         if due <= now:
             self._asked_at = now
             self.urgency = Urgency.NOW if blocks and limit <= now else Urgency.IF_SAFE
@@ -158,9 +144,9 @@ class TurnTimer:
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
-        return max(self.allowance.pause, 2 * self.replay, MAX_PAUSE_SECONDS if self._idles_longer else 0.0)
+        return max(self.allowance.pause, 2 * self.replay)
 
     @property
-    def _publishes_at(self) -> float:
-        """The time at which the transaction, if it stays idle, should step aside even though nobody waits."""
-        return self.used + max(self._pause, PUBLISH_AFTER_SECONDS) if self._takes_locks else inf
+    def _reports_at(self) -> float:
+        """The time at which the transaction, if it stays idle, should report its locks even though nobody waits."""
+        return self.used + max(self._pause, OUTLIVES_HOST_SECONDS) if self._takes_locks else inf

@@ -1,7 +1,8 @@
-"""The upkeep of published row locks, and the waits for them.
+"""The row locks and ids of read committed transactions, which the leader manages in memory.
 
-- ``row_claims`` renews and releases a process's row locks.
-- ``row_waits`` wakes the transactions whose rows have become free.
-- ``deadlocks`` finds circles of waiters, and their victims.
-- ``convoys`` lets a row's queue empty when only the queue itself makes newcomers wait.
+- ``lock_table`` records who holds each row, and which log entry last wrote it.
+- ``deadlocks`` searches the wait-for graph.
+- ``lock_manager`` queues and grants requests, judges writes, and takes over an earlier leader's locks.
+- ``hints`` keeps the older locks for the next leader.
+- ``lock_client`` passes a node's requests to the leader, and ``renewals`` keeps a process's locks alive.
 """

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Mapping
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ...sqlite.replay.row_locks import Holders
 from ..apply.applier import Applier
 from ..cluster.lease import LeaseQueue
+from ..lock_messages import Wait
 from ..messages import MemberReport
 
 REMEMBERED = 1000
@@ -21,10 +21,10 @@ class Delays:
     any thread may call :meth:`longest`.
     """
 
-    def __init__(self, lease_queue: LeaseQueue, applier: Applier, holders: Callable[[], Holders]) -> None:
+    def __init__(self, lease_queue: LeaseQueue, applier: Applier, waits: Callable[[], list[Wait]]) -> None:
         self._lease_queue = lease_queue
         self._applier = applier
-        self._holders = holders
+        self._waits = waits
         self._since: dict[str | bytes, float] = {}
         self._longest: dict[str | bytes, float] = {}
 
@@ -44,16 +44,14 @@ class Delays:
 
     def _blocking(self, view: RaftView, reports: Mapping[str, MemberReport]) -> Iterator[str | bytes]:
         """Yield those for whose turn, rows or log entry another writer is waiting."""
-        queue, holders = self._lease_queue, self._holders()
+        queue = self._lease_queue
         turn, working = queue.holder, self._applier.working()
         if turn is not None and turn.timer.ran and queue.wanted:
             yield turn.author.transaction
-        for last, _ in holders.queues():
-            if (wanted := holders[last].wanted) is not None and any(holders.awaited_by(last)):
-                yield from (other for other in holders.holding(wanted) if other != last)
+        yield from {wait.holder for wait in self._waits() if wait.holder}
         if working is not None and (request := working[1].request) is not None:
             # No transaction can work while an entry is applied, not even one that has the turn.
             elsewhere = any(report.get("transactions") for report in reports.values())
-            later = view.last_index > working[0] and not holders  # a COMMIT's own row locks are renewed meanwhile
+            later = view.last_index > working[0]
             if turn is not None or len(queue) or elsewhere or later:
                 yield request.to_bytes()

@@ -11,6 +11,7 @@ from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.members import Member, Role
 from ...sqlite.determinism.stemmer import stemmer_version
+from ...sqlite.lock_modes import HASHED
 from ..api import NodeConfig
 from ..apply.applier import Applier, Applying
 from ..cluster.aborts import Aborts
@@ -98,6 +99,7 @@ class Report:
         view = self._driver.view
         state = self._applier.state
         transactions = self._transactions_by_member()
+        waits = self._transactions.waits()
         upkeep = self._upkeep.status(view)
         measures = self._measures.status(self._member_reports.latest.values())
         tls = self._driver.certificates
@@ -143,13 +145,16 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
-            "write_lock": write_lock_status(
-                [turns_report(self._lease_queue, self._leader.sequencer), *turns], self._transactions.holders()
-            ),
+            "write_lock": write_lock_status([turns_report(self._lease_queue, self._leader.sequencer), *turns], waits),
             "waiting": len(self._leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
                 _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
+            ],
+            "row_waits": [
+                {"waiter": waiter, "holder": holder, "table": table, "row": key if 0 < key < HASHED else None}
+                for waiter, holder, table, key in waits
+                if holder
             ],
             "transactions_unknown": sorted(view.members.by_address.keys() - transactions.keys()),
             "locks": locks,

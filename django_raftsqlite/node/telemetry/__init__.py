@@ -5,5 +5,6 @@
 - ``catching_up`` tracks the members that lag behind, and estimates their remaining time.
 - ``clocks`` has the offsets of the members' wall clocks, the log time, and the clock for deadlines.
 - ``tracing`` creates OpenTelemetry spans.
+- ``utilization`` measures the share of the time for which the write lock is held.
 - ``releases.py``: the release of the project that each member has.
 """

@@ -8,7 +8,7 @@ import logging
 import os
 import stat
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -127,6 +127,11 @@ def open_reader(path: Path, registrars: Iterable[Registrar]) -> Connection:
     return _set_up(open_for_inspection(path), registrars)
 
 
+def open_private(path: Path, registrars: Iterable[Registrar], isolate: Callable[[Connection], None]) -> Connection:
+    """Open a writable connection, which ``isolate`` makes unable to change the file before it first reads."""
+    return _set_up(_open(path, apsw.SQLITE_OPEN_READWRITE, prepare=isolate), registrars)
+
+
 def open_for_inspection(path: Path) -> Connection:
     """Open a read-only connection without registered functions, for inspecting a file. Raises apsw.Error."""
     connection = _open(path, apsw.SQLITE_OPEN_READONLY)
@@ -195,12 +200,15 @@ def keep_wal(connection: Connection, *, keep: bool) -> None:
     connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(persist))
 
 
-def _open(path: Path, flags: int, uri: str | None = None) -> Connection:
+def _open(
+    path: Path, flags: int, uri: str | None = None, prepare: Callable[[Connection], None] = lambda _: None
+) -> Connection:
     forking.check()
     forking.remember(path)
     with forking.opening:
         connection = Connection(uri or str(path), flags=flags, vfs=vfs.NAME, statementcachesize=_STATEMENT_CACHE)
         try:
+            prepare(connection)
             connection.set_busy_timeout(BUSY_TIMEOUT_MS)
             # The first read of a file maps the -shm, under the same SQLite mutex as opening and closing.
             connection.pragma("schema_version")

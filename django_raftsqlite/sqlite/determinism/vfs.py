@@ -6,6 +6,8 @@ import ctypes
 import logging
 import sys
 import threading
+from collections.abc import Callable
+from types import CodeType
 
 import apsw
 
@@ -90,6 +92,16 @@ def _struct_of(name: str | None) -> _Struct | None:
     return struct if all(description.get(field) == value for field, value in struct.values().items()) else None
 
 
+_callbacks: set[CodeType] = set()
+
+
+def keeps_dropped(callback: Callable[..., int]) -> Callable[..., int]:
+    """Register a function that ctypes calls, so that :func:`raise_dropped` raises its exceptions."""
+    _callbacks.add(callback.__code__)
+    return callback
+
+
+@keeps_dropped
 def _report_time(_vfs: int | None, result: ctypes._Pointer[ctypes.c_int64]) -> int:
     result[0] = _julian_ms()
     return apsw.SQLITE_OK
@@ -100,9 +112,9 @@ _dropped: dict[int, BaseException] = {}  # by thread
 
 
 def _keep_dropped(unraisable: sys.UnraisableHookArgs) -> None:
-    """Keep an exception of the clock's callback, which ctypes drops. No ``try`` covers the start of a function."""
+    """Keep an exception of a callback, which ctypes drops. No ``try`` covers the start of a function."""
     traceback, error = unraisable.exc_traceback, unraisable.exc_value
-    if error is not None and traceback is not None and traceback.tb_frame.f_code is _report_time.__code__:
+    if error is not None and traceback is not None and traceback.tb_frame.f_code in _callbacks:
         _dropped[threading.get_ident()] = error
     else:
         _earlier_hook(unraisable)
@@ -112,7 +124,7 @@ _earlier_hook, sys.unraisablehook = sys.unraisablehook, _keep_dropped
 
 
 def raise_dropped() -> None:
-    """Raise the interruption, if one came while this thread's statement read the clock. It then got no time."""
+    """Raise an interruption that came during a callback of this thread's statement, whose result is then wrong."""
     if _dropped and (error := _dropped.pop(threading.get_ident(), None)) is not None:
         raise error
 

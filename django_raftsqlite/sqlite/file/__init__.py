@@ -10,5 +10,6 @@
 - ``copying`` makes and reads consistent copies of the file.
 - ``content`` hashes all rows and the schema, so that nodes can compare their databases.
 - ``overlay`` is a copy-on-write view of the database, for rehearsing writes.
+- ``private_connection`` writes only into its own page cache, on a snapshot.
 - ``recognition`` explains why a file is not a SQLite database.
 """

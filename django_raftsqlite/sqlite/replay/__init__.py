@@ -2,7 +2,7 @@
 
 - ``machine`` is the state machine, which applies entries. ``transactions`` runs each transaction of an entry, and
   ``execution`` runs each statement.
-- ``row_locks`` holds the row locks that transactions have published.
+- ``write_sets`` checks the COMMITs of read committed transactions, and ``row_locks`` replays those of older releases.
 - ``draft`` holds the package's own state until COMMIT. That state includes the ``ledger`` of origins and outcomes,
   which ensures that each request is applied once, and the cluster's ``locks``.
 - ``digest`` records a transaction's changes for the running digest, and ``inserts`` is a faster way for one new row.

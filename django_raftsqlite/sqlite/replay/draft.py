@@ -16,8 +16,9 @@ from .ledger import Ledger
 from .locks import LockAction, Locks, LoggedLockRequest
 from .parts import Part, Parted, PartTable
 from .restoring import Restore
-from .row_locks import Holders, claim_request, drop_unclaimed
+from .row_locks import Holders, claim_request, drop_unclaimed, read_holders
 from .transactions import Decision
+from .write_sets import RefusedRequest, store_lock_state
 
 
 @dataclass(slots=True)
@@ -66,7 +67,7 @@ class Draft:
         ledger.heard_of(part.request, part.low_water, state.version, state.time)
         return Outcome(Status.DONE)
 
-    def abort(self, operation: Transaction | Parted | Part | Restore, outcome: Outcome) -> Outcome:
+    def abort(self, operation: Transaction | Parted | Part | Restore | RefusedRequest, outcome: Outcome) -> Outcome:
         """Record ``outcome`` for an aborted request instead of executing the request, and return ``outcome``.
 
         Aborting one part of a large transaction aborts the whole transaction.
@@ -105,7 +106,7 @@ class Draft:
         """Take, renew or release a claim on row locks, after the transaction that carries ``change`` has run."""
         action = LockAction.TAKE if change.keep else LockAction.RELEASE
         self.locks.decide(claim_request(action, change.transaction, self.state.protocol))
-        self.holders = self.holders.reread(connection, change.transaction)
+        self.holders = read_holders(connection)
 
     def free_rows(self, connection: apsw.Connection) -> None:
         """Delete the row locks whose claims have ended."""
@@ -128,14 +129,11 @@ class Draft:
         elif item.kind in {ItemKind.BEGIN_ARCHIVE, ItemKind.LEAVE_ARCHIVE}:
             self._change_archive(item)
         elif item.kind is ItemKind.LINEAGE:
-            state.lineage = item.payload
-            if state.protocol >= LOCKS_SINCE:
-                self.locks.begin_lineage()
-            if self.archive is not None:
-                # The former archive may hold entries that this cluster has lost, at indexes that are now reused.
-                self.archive = Archive(item.payload, state.applied_index)
+            self._begin_lineage(item.payload)
         elif item.kind is ItemKind.PROTOCOL:
             state.protocol = max(state.protocol, numbers_in(item)[0])
+        elif item.kind is ItemKind.LOCK_STATE:
+            store_lock_state(ledger.connection, item.payload, state)
         elif item.kind is ItemKind.EXPIRE_PARTS:
             self.parts.expire(state.time - numbers_in(item)[0])
         elif item.kind is not ItemKind.ABORT:  # an abort takes effect when the aborted request's entry is applied
@@ -143,6 +141,14 @@ class Draft:
             for origin in ledger.expire(state.version - versions, state.time - milliseconds):
                 digest.update(origin)
         state.digest = digest.digest()
+
+    def _begin_lineage(self, lineage: bytes) -> None:
+        self.state.lineage = lineage
+        if self.state.protocol >= LOCKS_SINCE:
+            self.locks.begin_lineage()
+        if self.archive is not None:
+            # The former archive may hold entries that this cluster has lost, at indexes that are now reused.
+            self.archive = Archive(lineage, self.state.applied_index)
 
     def _change_archive(self, item: Item) -> None:
         present, index = self.archive, self.state.applied_index

@@ -65,6 +65,7 @@ from .replacing import Replacer
 from .restoring import Restore, decode_restore
 from .row_locks import Holders, may_be_blocked, read_holders
 from .transactions import Decision, TransactionLost, TransactionRunner, fault, verbs
+from .write_sets import RefusedRequest, find_conflict
 
 LARGEST_KEPT = 64 * 1024
 """The size limit in bytes for storing a request's outcome. A larger outcome is stored without its result rows."""
@@ -93,7 +94,7 @@ class StateMachine:
       called for position 0, unless the entry was restarted.
     - ``before_commit`` is a callback that may delay the COMMIT of an entry outside a batch.
     - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
-    - ``holders`` has the row locks as of ``applied_index``. Any thread may read it.
+    - ``holders`` has the row locks that older releases have published, as of ``applied_index``.
 
     Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
     VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and scratch have
@@ -535,13 +536,15 @@ class StateMachine:
             if outcome is None:
                 if isinstance(operation, LoggedLockRequest):
                     outcome = draft.request_lock(operation)
+                elif isinstance(operation, RefusedRequest):
+                    outcome = draft.abort(operation, Outcome(Status.NEEDS_TRIAL))
                 elif position in self._failed:
                     outcome = draft.abort(operation, self._failed[position])
                 elif isinstance(operation, Part):
                     self._begin(Work(position, operation.request), again=bool(forced))
                     outcome = draft.keep_part(operation)
                 else:
-                    untried = isinstance(operation, Transaction) and operation.base is None
+                    untried = isinstance(operation, Transaction) and operation.is_direct
                     self._begin(Work(position, operation.request, untried), again=bool(forced))
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(
@@ -676,7 +679,7 @@ class StateMachine:
         parted = not isinstance(operation, Transaction)
         try:
             transaction = draft.parts.transaction(operation) if isinstance(operation, Parted) else operation
-            if isinstance(operation, Parted) and isinstance(transaction, Transaction) and transaction.base is None:
+            if isinstance(operation, Parted) and isinstance(transaction, Transaction) and transaction.is_direct:
                 self.work = Work(position, request, budgeted=True)
             if isinstance(transaction, Restore):
                 decision = forced or Decision(Outcome(Status.ERROR, code=apsw.SQLITE_MISUSE, message=NOT_ALONE))
@@ -711,9 +714,12 @@ class StateMachine:
         """Return the outcome of a transaction that must not run, or None."""
         for lost in filter(None, map(draft.locks.broken, transaction.fences)):
             return Outcome(Status.FENCED, message=lost)
-        if transaction.base is not None:  # the trial on that state has checked the row locks
-            gone = transaction.base != draft.state.base
-            return Outcome(Status.CONFLICT, message="the state it was based on is gone") if gone else None
+        if transaction.base not in (None, draft.state.base):
+            return Outcome(Status.CONFLICT, message="the state it was based on is gone")
+        if not transaction.is_direct:
+            expected = transaction.preconditions
+            why = expected and find_conflict(self._connection, expected, draft.state)
+            return Outcome(Status.CONFLICT, message=why) if why else None
         if transaction.definitions not in (None, draft.state.definitions):
             return Outcome(Status.CONFLICT, message="the schema for which it was meant is gone")
         texts = {statement.sql for statement in transaction.statements} if draft.holders else ()
@@ -728,7 +734,7 @@ _DECIDED = Outcome(
 )
 
 _Abortable = Transaction | Parted | Part | Restore
-_Request = _Abortable | LoggedLockRequest
+_Request = _Abortable | LoggedLockRequest | RefusedRequest
 _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 
 
@@ -744,7 +750,7 @@ def _wanted(item: Item) -> _Request | None:
         return decode_restore(item.payload)
     if item.kind is ItemKind.LOCK:
         return decode_lock_request(item.payload)
-    return None
+    return RefusedRequest.decode(item.payload) if item.kind is ItemKind.REFUSAL else None
 
 
 def _since(item: Item) -> int:

@@ -37,6 +37,7 @@ from .inserts import Inserts, Target
 from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
 from .table_digest import hash_tables
+from .write_sets import find_miswritten
 
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
@@ -138,7 +139,12 @@ class TransactionRunner:
 
     def _target(self, transaction: Transaction) -> Target | None:
         statements = transaction.statements
-        if not isinstance(statements, tuple) or len(statements) != 1 or transaction.groups or transaction.base:
+        if (
+            not isinstance(statements, tuple)
+            or len(statements) != 1
+            or transaction.groups
+            or not transaction.is_direct
+        ):
             return None
         return self._inserts.target(statements[0].sql)
 
@@ -357,9 +363,9 @@ class TransactionRunner:
         connection = self._connection
         answer: Result | None = None
         rowcounts: list[int] = []
-        autocommit = transaction.base is None and len(transaction.statements) == 1
+        autocommit = transaction.is_direct and len(transaction.statements) == 1
         for statement in transaction.statements:
-            if transaction.row_claim is not None:
+            if transaction.row_claim or transaction.preconditions:
                 self._cache.grow_if_spilled()
             seen: Result | StatementError
             try:
@@ -375,9 +381,12 @@ class TransactionRunner:
                         return _failed(_DEFERRED_FAILED)
                     return _failed(seen, changed=connection.counters.written() != 0)
             code, result = (seen.code, None) if isinstance(seen, StatementError) else (0, seen)
-            if statement.expect is not None and transaction.base is not None:
+            if statement.expect is not None and not transaction.is_direct:
                 if result_digest(code, result) != statement.expect:
                     self._undo()
+                    if transaction.base is None:
+                        why = seen if result is None else "it found other rows"
+                        return Decision(Outcome(Status.CONFLICT, message=f"a write failed at COMMIT ({why})"))
                     return _different(f"another result on replay: {statement.sql[:200]}")
             elif isinstance(seen, StatementError):
                 self._undo()
@@ -386,10 +395,22 @@ class TransactionRunner:
                 rowcounts.append(result.rowcount)
                 answer = result if autocommit else None
             self._recorder.check_size()
+        return self._conclude(transaction, answer, rowcounts)
+
+    def _conclude(self, transaction: Transaction, answer: Result | None, rowcounts: list[int]) -> Decision:
+        """Check what all statements of a transaction have left."""
+        connection = self._connection
         # Unlike COMMIT, the RELEASE of a nested savepoint does not check deferred foreign keys.
         if self._open_foreign_keys():
             self._undo()
             return _failed(_DEFERRED_FAILED)
+        if transaction.preconditions and (table := find_miswritten(connection, transaction.preconditions)):
+            self._undo()
+            return _different(
+                f"its writes to {table} left other rows when they were repeated. This is a bug in django-raftsqlite:"
+                " please report it, with the table's definition and the statements. Until then, call"
+                " connection.connection.keep_turn() before the transaction's first query"
+            )
         return Decision(Outcome(Status.DONE, answer), rowcounts, changed=True)
 
     def _run_groups(self, position: int, transaction: Transaction, suspected: bool) -> Decision:

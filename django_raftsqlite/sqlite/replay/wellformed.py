@@ -120,6 +120,13 @@ def _check_locks(transaction: Transaction) -> None:
         _check_numbers((fence.token,))
     if transaction.row_claim is not None and [*map(type, transaction.row_claim)] != [str, bool]:
         raise ValueError("a claim on row locks must be a transaction's id and a boolean")
+    if (expected := transaction.preconditions) is not None:
+        _check_numbers((expected.since, expected.definitions))
+        for table, _, select, keys, *_ in expected.tables:
+            if {type(expected.owner), type(table), type(select)} != {str} or not select.startswith("SELECT "):
+                raise ValueError("a write set must name its owner and its tables, and find its rows by a SELECT")
+            for key in keys:
+                _check_parameters(key if type(key) in {list, tuple} else "")
 
 
 def _check_parameters(parameters: object) -> None:

@@ -20,9 +20,12 @@ import apsw
 from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
 from ..determinism.connections import Connection
+from ..entry import RowLock
+from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
 from ..tables import load_definitions, read_protocol
-from ..text import DML, Token, folded, masked, tokens
+from ..text import DML, Token, folded, masked, target_table, tokens, traits
+from ..text import names as names_in
 from .classify import Classified, may_count
 from .expressions import COSTLY, SEARCHING, any_long, is_bounded
 
@@ -67,6 +70,7 @@ class Schema:
     - ``counting`` means that a trigger or a column default may read the connection's counters, such as `changes()`.
     - ``borrowing`` maps each table to the functions in its definitions that rely on the C library, such as `sin`.
     - ``indirect`` holds the views, virtual tables and functions through which a SELECT may read unnamed tables.
+    - ``parents`` maps a table to those that it refers to, and ``cascades`` to those on which its foreign keys act.
     - ``spreading`` holds the tables and views whose writes may change other tables, apart from our derived ones.
     """
 
@@ -81,6 +85,19 @@ class Schema:
     borrowing: dict[str, frozenset[str]]
     indirect: frozenset[str]
     spreading: frozenset[str]
+    parents: dict[str, list[str]]
+    cascades: dict[str, list[str]]
+
+    def table_locks(self, sql: str) -> list[RowLock]:
+        """Return a lock on each table that a direct write can change, or to whose rows it can refer."""
+        verb = traits(sql).verb
+        if verb not in DML:
+            return [RowLock(name, WHOLE, LOCKED | KEY) for name in sorted(redefined_names(sql))]
+        reached = [target_table(sql)]
+        for table in reached:
+            reached += [child for child in self.cascades.get(table, ()) if child not in reached]
+        locks = [RowLock(table, WHOLE, LOCKED | KEY) for table in reached]
+        return locks + [RowLock(each, WHOLE, SHARED) for each in self.parents.get(reached[0], ()) if verb != "DELETE"]
 
     def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
         """Return whether a write may enter the log without a trial."""
@@ -117,6 +134,12 @@ class Schema:
         return frozenset(
             name for table, names in self.borrowing.items() if anywhere or table in found.tables for name in names
         )
+
+
+def redefined_names(sql: str) -> frozenset[str]:
+    """Return the names in a statement that may change the definition of an existing table, and else no names."""
+    verb, kind, *_ = (*(token.text.upper() for token in tokens(sql)), "", "")
+    return names_in(sql) if verb in {"ALTER", "DROP"} or (verb == "CREATE" and kind != "TABLE") else frozenset()
 
 
 class KnownSchema:
@@ -219,7 +242,16 @@ def _read(connection: Connection, known: _References) -> Schema:
         borrowing,
         indirect,
         spreading,
+        _grouped((child, parent) for parent, child, *_ in references),
+        _grouped(acting),
     )
+
+
+def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+    groups: dict[str, list[str]] = {}
+    for key, value in sorted(set(pairs)):
+        groups.setdefault(key, []).append(value)
+    return groups
 
 
 def _replaces(sql: str) -> bool:

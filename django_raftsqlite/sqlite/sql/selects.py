@@ -13,7 +13,6 @@ from urllib.parse import quote, unquote
 import apsw
 
 from ..entry import Parameters, Row
-from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..text import MAX_CACHED_LENGTH, Token, folded, outer_tokens, quoted
 from .classify import markers
 from .table_keys import TableKeys
@@ -121,18 +120,6 @@ def _sources(clause: list[Token]) -> dict[str, str]:
             renamed = following.kind != "other" and following.text.upper() not in _NO_ALIAS
             found[(following if renamed else table).name] = folded(table.name)
     return found
-
-
-def is_unaffected(connection: apsw.Connection, sql: str, parameters: Parameters, changed: Collection[str]) -> bool:
-    """Return whether a SELECT cannot depend on writes whose footprints name the ``changed`` tables.
-
-    A footprint may lack any table but an ordinary one with rowids. Our derived tables are read only with theirs.
-    """
-    ordinary = "SELECT type = 'table' AND NOT wr FROM pragma_table_list(?) WHERE schema = 'main'"
-    tables = {table for table in tables_read(connection, sql, parameters) if not table.startswith(DERIVED)}
-    if not tables.isdisjoint([*changed, IN_COMMIT_ORDER, "sqlite_sequence"]):
-        return False
-    return all(connection.execute(ordinary, (table,)).get for table in tables - {"sqlite_schema"})
 
 
 def tables_read(connection: apsw.Connection, sql: str, parameters: Parameters) -> set[str]:

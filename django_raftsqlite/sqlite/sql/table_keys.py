@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from ..entry import Row, SQLiteValue, pack
+from ..lock_modes import HASHED
 from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
 
@@ -37,9 +38,11 @@ class Unique(NamedTuple):
     collations: list[Callable[[str], SQLiteValue]]
 
     def key(self, values: Sequence[SQLiteValue]) -> int:
-        """Return a hash that is equal for all values that the index considers equal, and is never 0."""
+        """Return the key of a lock, which is equal for all values that the index considers equal."""
         compared = [self.name, *map(_comparable, values, self.collations)]
-        return int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big") + 1
+        if not self.name and type(rowid := compared[1]) is int and 0 < rowid < HASHED:
+            return rowid
+        return HASHED + int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big")
 
 
 @dataclass(frozen=True)
@@ -106,6 +109,11 @@ class TableKeys:
         """A SELECT of the columns, followed by the expressions of the unique indexes."""
         expressions = [expression for unique in self.uniques for expression in unique.expressions]
         return f"SELECT {', '.join(self.columns + expressions)} FROM {quoted(self.name)}"
+
+    @cached_property
+    def select_by_key(self) -> str:
+        """A SELECT of the stored columns of the row that the parameters name."""
+        return f"SELECT {', '.join(self.columns[self.stored])} FROM {quoted(self.name)} WHERE {self.by_key}"
 
     def unique_keys(self, row: Row) -> list[int]:
         """Return the keys of the unique values in a row of :attr:`select`. NULLs never collide, and have no key."""

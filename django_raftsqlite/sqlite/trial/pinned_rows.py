@@ -7,53 +7,53 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..entry import Footprint, Pinned, RowNames, SQLiteValue
+from ..entry import Footprint, Pinned, SQLiteValue
+from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
 from ..text import quoted
-from .settled import row_hash
 from .touched_rows import TouchedRow, TouchedRows
 
 
-def footprint(touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int) -> Footprint:
-    """Return the footprint of the write that ``touched`` has recorded.
+def footprint(
+    found: Footprint, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
+) -> Footprint:
+    """Add the way to repeat the write that ``touched`` has recorded to the locks that were ``found`` for it.
 
     ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The pinned
     form sets all of these, so that a loop's statements keep one shape.
     """
-    locks, digest, table = touched.locks(), touched.digest(), touched.target
+    table = touched.target
     rows = [row for row in touched.rows if not row.indirect]
     if touched.notices and table is not None and len(touched.notices) == rowcount:
-        return Footprint(locks, digest, _pinned_insert(table, touched.notices, table.columns[1:]), quick=True)
+        return found._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), quick=True)
     if table is not None and not touched.wrote and not rowcount:
-        return Footprint(locks, digest, quick=True)
+        return found._replace(quick=True)
     if doubt := _why_not_pinned(touched, rows, rowcount):
-        return Footprint(locks, digest, doubt=doubt, abridged=touched.is_abridged)
+        return found._replace(digest=touched.digest(), doubt=doubt, abridged=touched.is_abridged)
     assert table is not None
     assigned.update(place for row in rows for place in row.replaced)
     changed = [table.columns[place] for place in sorted(assigned)]
     rekeys = not table.unique_columns.isdisjoint(changed)
-    referring = _referring(table, rows)
     ordered = rekeys and "_rowid_" not in table.columns  # rows that pass a unique value on must keep their order
     is_isolated = len(rows) == len(touched.rows) and table.is_isolated(rekeys=rekeys or rows[0].operation == "DELETE")
     if is_isolated and (ordered or not rekeys):
-        existing = [table.identify(row.values) for row in rows if row.operation != "INSERT"]
         written = [
             (
                 table.name,
                 table.identify(row.values),
-                b"" if row.operation == "DELETE" else row_hash(table, row.values),
+                0 if row.operation == "DELETE" else row_hash(row.values[table.stored]),
             )
             for row in rows
         ]
         rows = [row for row in rows if row.replaced or row.operation != "UPDATE"]
         pinned = _pinned(table, rows, changed, ordered=ordered) if rows else None
-        names = [RowNames(table.name, existing)] if existing else []
-        return Footprint(locks, digest, pinned, quick=True, existing=names, referring=referring, written=written)
+        return found._replace(pinned=pinned, quick=True, rows=written)
     pinned = _pinned(table, rows, changed or table.columns[-1:], ordered=ordered)
     if touched.is_large or len(pinned.values) > most_parameters:
-        return Footprint(locks, digest, doubt=f"one statement changed many rows of {table.name}")
+        return found._replace(digest=touched.digest(), doubt=f"one statement changed many rows of {table.name}")
+    referring = any(parent is not None for *_, parent in found.references)
     doubt = f"a foreign key of {table.name} is not deferred" if referring and table.has_immediate_parents else ""
-    return Footprint(locks, digest, pinned, doubt=doubt)
+    return found._replace(digest=touched.digest(), pinned=pinned, doubt=doubt)
 
 
 def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int) -> str:
@@ -70,15 +70,6 @@ def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int)
     if not rows or len(rows) != rowcount or unnamed or ("DELETE" in operations and len(operations) > 1):
         return f"a statement replaced rows of {table.name}, or changed their primary keys"
     return ""
-
-
-def _referring(table: TableKeys, rows: list[TouchedRow]) -> list[RowNames]:
-    """Return the rows that got a reference to a parent, for each foreign key."""
-    found = (
-        RowNames(table.name, [table.identify(row.values) for row in rows if row.sets(columns)], columns)
-        for _, columns, _ in table.parents
-    )
-    return [names for names in found if names.keys]
 
 
 def _pinned(table: TableKeys, rows: list[TouchedRow], changed: list[str], *, ordered: bool) -> Pinned:

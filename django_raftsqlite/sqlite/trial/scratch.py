@@ -5,35 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import apsw
 
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
 from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
-from .. import service_tables
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
-from ..entry import Base, NewIds, Result, SeenChanges, Statement
+from ..entry import Base, Result, SeenChanges, Statement
 from ..errors import NodeFault, StatementError, convert_error
 from ..file import wal
 from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import PUBLISH, Blocked, Holders
+from ..replay.row_locks import PUBLISH
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
-from ..text import DDL, DEFINING, DML, QUERIES, target_table, traits
-from . import settled
-from .locking import Locker, Locking
+from ..text import DDL, DEFINING, DML, QUERIES, traits
+from .locking import Locking, with_new_ids
 
 _REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
-_NOBODY = Locker()
 _BEGIN_TIMEOUT_MS = 2000  # apply has finished by then; the wait covers another process that is exiting
 _MAX_CACHED_TABLES = 4096
 _FULL_BELOW_BYTES = 1024 * 1024
@@ -72,7 +68,6 @@ class Scratch:
         self._on_top = self._takes_locks = False
         self._protocol = self._definitions = 0
         self._locking: Locking | None = None
-        self._holders = Holders()
         self._keys: dict[str, TableKeys | None] = {}
         self.base: Base | None = None
 
@@ -124,16 +119,14 @@ class Scratch:
         connection.execute(f"SAVEPOINT {_ON_TOP}")
         self._on_top = True
 
-    def record(self, locker: Locker = _NOBODY) -> Holders:
-        """Make the transaction just begun respect the row locks, and record its changed rows. Return those locks."""
-        holders = self._holders = self._holders.reread(self._connection)
-        self._takes_locks = locker.takes_locks
-        if holders or locker.takes_locks:
-            self._locking = Locking(self._connection, self._recorder, self._keys_of, locker, holders)
+    def record(self, *, takes_locks: bool = False, meets_locks: bool = False) -> None:
+        """Record the changed rows of the transaction just begun. If it takes or meets locks, give it footprints."""
+        self._takes_locks = takes_locks
+        if takes_locks or meets_locks:
+            self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
         self._records = self._protocol >= SEEN_SINCE
         compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
         self._reached = ReachedTables(self._connection) if compares else None
-        return holders
 
     def seen(self) -> SeenChanges | None:
         """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.
@@ -168,7 +161,7 @@ class Scratch:
         self.rollback()
 
     def execute(self, statement: Statement) -> Result:
-        """Run a statement. Raises Blocked, or StatementError, after which :attr:`in_transaction` may be false."""
+        """Run a statement. Raises StatementError, after which :attr:`in_transaction` may be false."""
         if not self._connection.registry.may_register(statement.sql):
             return self._execute(statement)
         before = registrations(self._connection)
@@ -194,11 +187,9 @@ class Scratch:
             raise StatementError(apsw.SQLITE_ERROR, "no trial transaction is active")
         try:
             if not verb and self._locking is not None:
-                return self._run_settled(statement, self._locking)
+                return self._locking.run_command(statement, self._prepare_replay)
             self._prepare(statement.sql)
-            return self._run(statement)
-        except Blocked:
-            raise
+            return with_new_ids(self._connection, self._keys_of, self._run, statement)
         except Exception as error:
             converted = convert_error(error)
             if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
@@ -213,20 +204,9 @@ class Scratch:
             if self._changed_schema and verb not in QUERIES:
                 self._keys.clear()
 
-    def _run_settled(self, command: Statement, locking: Locking) -> Result:
-        def prepare(sql: str) -> None:
-            self._recorder.check_size()
-            self._prepare(sql)
-
-        match command.sql, command.parameters:
-            case settled.HASH_ROWS, [bytes(names)]:
-                return settled.hash_rows(self._connection, self._keys_of, names)
-            case settled.WRITE_ROWS, [bytes(statements), bytes(referring), bytes() | None as original]:
-                locking.refers_from(referring)
-                return settled.write_rows(self._connection, self._keys_of, statements, original, prepare)
-            case settled.RECORD_ALL_ROWS, _:
-                locking.all_rows = True
-        return Result()
+    def _prepare_replay(self, sql: str) -> None:
+        self._recorder.check_size()
+        self._prepare(sql)
 
     def _prepare(self, sql: str) -> None:
         verb = traits(sql).verb
@@ -246,17 +226,7 @@ class Scratch:
             self._reached.note(sql, verb)
 
     def _run(self, statement: Statement) -> Result:
-        table = self._keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None
-        before = self._highest_id(table)
-        result = run(self._connection, statement) if self._locking is None else self._locking.run(statement)
-        if table is not None and table.automatic and (after := self._highest_id(table)) > before:
-            result.new_ids = NewIds(table.name, table.automatic, before + 1, after, table.reservable)
-        return result
-
-    def _highest_id(self, table: TableKeys | None) -> Any:
-        if table is None or not table.automatic or table.name.startswith(service_tables.PREFIX):
-            return 0
-        return self._connection.execute(table.highest_id, (table.name,)).get
+        return run(self._connection, statement) if self._locking is None else self._locking.run(statement)
 
     def _keys_of(self, table: str) -> TableKeys | None:
         if table not in self._keys:
@@ -264,11 +234,6 @@ class Scratch:
                 self._keys.clear()
             self._keys[table] = read_table_keys(self._connection, table)
         return self._keys[table]
-
-    def check_references(self) -> None:
-        """Raise Blocked if the trial refers to a row that another transaction has deleted or locked for update."""
-        if self._locking is not None:
-            self._locking.check_references()
 
     def deferred_violations(self) -> int:
         """Return 0 if and only if no deferred foreign key is violated (SQLITE_DBSTATUS_DEFERRED_FKS)."""

@@ -1,23 +1,23 @@
-"""The rows that one statement writes on scratch, with their locks and a digest of their changes."""
+"""The rows that one statement writes in a dry run, with their locks and a digest of their changes."""
 
 from __future__ import annotations
 
 import hashlib
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 import apsw
 
+from .. import lock_modes
 from ..entry import Result, Row, RowLock, new_packer, pack
-from ..replay import row_locks
+from ..lock_modes import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.digest import MAX_MEMORY_BYTES
-from ..replay.row_locks import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.table_digest import hash_tables, stored_values
 from ..service_tables import DERIVED, IN_COMMIT_ORDER
 from ..sql.table_keys import TableKeys
@@ -53,10 +53,9 @@ class TouchedRow:
         """The columns that an UPDATE changed."""
         return {self.table.columns[place] for place in self.replaced}
 
-    def sets(self, columns: list[str]) -> bool:
-        """Return whether the statement gave the row a new reference in the ``columns`` of a foreign key."""
-        is_new = self.operation == "INSERT" or not self.changed.isdisjoint(columns)
-        return is_new and None not in self.table.pick(self.values, columns)
+    def changes(self, columns: Iterable[str]) -> bool:
+        """Return whether the statement has added, changed or removed the values of some columns."""
+        return self.operation != "UPDATE" or not self.changed.isdisjoint(columns)
 
     @property
     def lock(self) -> RowLock:
@@ -68,22 +67,8 @@ class TouchedRow:
         return RowLock(table.name, table.identity.key(table.identify(self.values)), mode)
 
 
-class Reference(NamedTuple):
-    """A foreign key in the ``columns`` of a written ``row``, with the request for the row to which it refers."""
-
-    parent: RowLock
-    row: TouchedRow
-    columns: list[str]
-
-    def remains(self, connection: apsw.Connection) -> bool:
-        """Return whether later statements have left the reference in place."""
-        table = self.row.table
-        columns = table.identity.expressions + self.columns
-        sql = f"SELECT 1 FROM {quoted(table.name)} WHERE {' AND '.join(f'{column} IS ?' for column in columns)}"
-        try:
-            return bool(connection.execute(sql, table.pick(self.row.values, columns)).get)
-        except apsw.SQLError:  # the transaction has since altered the table
-            return True
+class LargeWrite(Exception):
+    """A write was stopped, since it has too many rows for a private view."""
 
 
 class TouchedRows:
@@ -94,15 +79,18 @@ class TouchedRows:
 
     ``rows`` is empty if the rows are too many or cannot be named, and ``tables`` then holds their tables. The rows
     of a statement that ``is_large`` are read only with ``all_rows``, which does not affect its digest. New notices
-    take no locks, and are in ``notices`` instead.
+    take no locks, and are in ``notices`` instead. With ``only_small``, a large statement raises LargeWrite.
     """
 
-    def __init__(self, connection: apsw.Connection, keys_of: KeysOf, sql: str, *, all_rows: bool) -> None:
+    def __init__(
+        self, connection: apsw.Connection, keys_of: KeysOf, sql: str, *, all_rows: bool, only_small: bool
+    ) -> None:
         self._connection = connection
         self._keys_of = keys_of
         self._sql = sql
         self._all_rows = all_rows
-        self._most_rows = row_locks.MAX_ROWS if all_rows else LARGE_ROWS
+        self._only_small = only_small
+        self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
         self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
         self.target = keys_of(target_table(sql))
         self.is_large = self.is_abridged = False
@@ -149,6 +137,9 @@ class TouchedRows:
             all_rowids[table].append(rowid)
             if len(rowids) <= most_rows and table not in shadow:
                 rowids[table, rowid] = None
+            elif self._only_small and len(rowids) > most_rows:
+                self.is_large = True
+                self._connection.interrupt()
             if recording is not None and recording.memory_used > most_bytes:
                 self._is_recorded, most_bytes = False, self._most_bytes
                 if recording.memory_used > most_bytes:
@@ -157,6 +148,10 @@ class TouchedRows:
         self._connection.set_update_hook(changed)
         try:
             result = run()
+        except apsw.InterruptError:
+            if self.is_large:
+                raise LargeWrite from None
+            raise
         finally:
             self._connection.set_update_hook(None)
         self._written.update(map(folded, all_rowids))
@@ -168,18 +163,15 @@ class TouchedRows:
         fits = self._is_recorded and count <= LARGE_ROWS
         if fits and (rows := self._named_rows(session, rowcount, MAX_MEMORY_BYTES)) is not None:
             self._keep(rows)
-            # Sort the rows, since the statement's pinned form may write them in another order.
-            changes = (
-                (row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows
-            )
-            self._digest.update(b"".join(sorted(map(self._pack, changes))))
             return
+        if self._only_small:
+            raise LargeWrite
         self.is_large = True
         if session is not None and self._is_recorded:
             session.changeset_stream(self._digest.update)
         else:
             self._is_recorded = False
-        may_fit = count <= row_locks.MAX_ROWS
+        may_fit = count <= lock_modes.MAX_ROWS
         if may_fit and self._all_rows and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
             self._keep(rows)
         else:
@@ -213,6 +205,11 @@ class TouchedRows:
         An equal hash then still means that the statement has left the same rows behind.
         """
         digest = self._digest.copy()
+        if not self.is_large:  # Sort the rows, since the statement's pinned form may write them in another order.
+            changes = (
+                (row.table.name, row.operation, row.values[row.table.stored], row.replaced) for row in self.rows
+            )
+            digest.update(b"".join(sorted(map(self._pack, changes))))
         if not self._is_recorded:
             rowids = {folded(table): each for table, each in self._all_rowids.items()}
             tables = self._tables_written()
@@ -261,36 +258,36 @@ class TouchedRows:
         return rows
 
     def locks(self) -> list[RowLock]:
-        """Return the locks on the rows and on their unique values, or on their tables."""
+        """Return the locks on the rows and on their new unique values, or on their tables."""
         if self._locks is not None:
             return self._locks
         mode = LOCKED | CHANGED | (KEY if self.tables and traits(self._sql).verb == "DELETE" else 0)
         locks = self._locks = [RowLock(table, WHOLE, mode) for table in sorted(self.tables)]
         for row in self.rows:
             locks.append(row.lock)
-            if row.table.uniques and row.operation != "DELETE":
+            if row.table.uniques and row.operation != "DELETE" and row.changes(row.table.unique_columns):
                 locks += [RowLock(row.table.name, key, _VALUE_MODE) for key in row.table.unique_keys(row.values)]
         return locks
 
-    def references(self, parents: set[str]) -> Iterator[Reference]:
-        """Yield the references to the tables ``parents`` that the statement wrote."""
+    def references(self) -> Iterator[tuple[str, int, int, str, int | None]]:
+        """Yield the foreign keys that the statement set or cleared, as a footprint has them."""
         for row in self.rows:
-            for name, columns, referenced in row.table.parents:
-                parent = self._keys_of(name) if name in parents else None
-                if parent is not None and row.sets(columns):
-                    for lock in parent_locks(
-                        self._connection, parent, referenced, row.table.pick(row.values, columns)
-                    ):
-                        yield Reference(lock, row, columns)
+            table, key = row.table, 0
+            for number, (parent, columns, referenced) in enumerate(table.parents):
+                if row.changes(columns):
+                    key = key or table.identity.key(table.identify(row.values))
+                    values = (None,) if row.operation == "DELETE" else table.pick(row.values, columns)
+                    yield table.name, key, number, parent, self._parent_key(parent, referenced, values)
 
-
-def parent_locks(connection: apsw.Connection, parent: TableKeys, columns: list[str], values: Row) -> list[RowLock]:
-    """Return the request for the row that has ``values`` in ``columns``, which default to the primary key."""
-    keys = [values]
-    if columns not in ([], parent.identity.expressions):
+    def _parent_key(self, table: str, columns: list[str], values: Row) -> int | None:
+        """Return the lock key of the row that has ``values`` in ``columns``, which default to the primary key."""
+        if None in values or (parent := self._keys_of(table)) is None:
+            return None
+        if columns in ([], parent.identity.expressions):
+            return parent.identity.key(values)
         condition = " AND ".join(f"{column} = ?" for column in columns)
-        keys = [parent.identify(row) for row in connection.execute(f"{parent.select} WHERE {condition}", values)]
-    return [RowLock(parent.name, parent.identity.key(key), KEY) for key in keys]
+        rows = self._connection.execute(f"{parent.select} WHERE {condition}", values).fetchall()
+        return parent.identity.key(parent.identify(rows[0])) if rows else None
 
 
 def _only_adds_rows(sql: str, table: TableKeys | None) -> bool:

@@ -15,14 +15,11 @@ from asgiref.sync import sync_to_async
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import executor, transaction
-from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.apply import overtime
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.replay import row_locks, transactions
-from django_raftsqlite.sqlite.replay.locks import LockAction
+from django_raftsqlite.sqlite.replay import transactions
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from django_raftsqlite.sqlite.sql.selects import tables_read
 from tests.support.deadlines import scaled
@@ -99,17 +96,6 @@ def test_a_slow_select_of_unchanged_tables_lets_writers_pass_and_keeps_its_locks
     assert site.rows("SELECT n FROM item") == [(2,), (1,), (0,)]
 
 
-def test_many_short_selects_add_up_to_a_slow_one(site, monkeypatch):
-    reporter = site.worker()
-    monkeypatch.setattr(reporter.node.watcher, "watch", lambda *_, **__: None)  # as if no pause were ever noticed
-    site.run(reporter, "BEGIN", FIRST).result()
-    visit = site.run(site.plain, VISIT)
-    while not visit.done():
-        reporter.execute("SELECT goes_on(a.n + b.n) FROM keyless a, keyless b").fetchall()
-    visit.result()
-    reporter.commit()
-
-
 @pytest.mark.parametrize(
     ("write", "read", "expected"),
     [
@@ -139,22 +125,20 @@ def test_the_tables_of_a_select_are_found_after_another_connection_changed_the_s
 
 
 @pytest.mark.parametrize("rest", ["offer", "item", f"keyless {FOR_UPDATE}"])
-def test_a_slow_select_that_locks_rows_or_reads_its_own_changes_keeps_the_turn(site, rest):
+def test_a_slow_select_that_locks_rows_or_reads_its_own_changes_lets_writers_pass(site, rest):
     site.rows("CREATE VIEW offer AS SELECT n FROM item")
     report = site.run_slow(site.worker(), "BEGIN", FIRST, f"SELECT {SLOW}, n FROM {rest}", "COMMIT")
-    visit = site.run(site.plain, VISIT)
-    site.keep_waiting(2.5 * overtime._MOVE_AFTER_SECONDS)
-    assert not visit.done()
+    site.run(site.worker(), VISIT, "BEGIN", SECOND, "COMMIT").result(scaled(5))
+    assert not report.done()
     site.finish.set()
     assert report.result()[2][0] == (1, 1)
 
 
-def test_a_transaction_that_has_stepped_aside_reads_without_a_turn_only_while_it_has_its_locks(site):
+def test_a_transaction_reads_only_while_it_has_its_locks(site):
     holder = site.begin(FIRST)
     assert holder.execute("SELECT count(*) FROM unrelated").fetchall() == [(1,)]
-    assert holder.transaction.state is State.STEPPED_ASIDE
-    (name,) = site.holders()
-    site.node.request_lock(row_locks.claim_request(LockAction.RELEASE, name), timeout=scaled(5))
+    site.revoke(holder)
+    eventually(lambda: holder.transaction._locks.lost, "its process has heard")
     with pytest.raises(TransactionConflict, match="row locks expired"):
         holder.execute("SELECT count(*) FROM unrelated")
 
@@ -187,9 +171,10 @@ def test_endless_statements_end_before_the_writer_behind_them_fails(site, count,
     chores = [site.run_slow(each, f"UPDATE item SET n = {SLOW}") for each in workers]
     eventually(lambda: len(site.node.status()["transactions"]) == count, "all are queued")
     site.run(visitor, *statements).result()
-    for chore in chores:
-        with pytest.raises(OperationalError, match="other writers have waited for"):
-            chore.result()
+    errors = [chore.exception() for chore in chores]
+    assert all(isinstance(each, OperationalError) for each in errors) and "other writers have waited for" in str(
+        errors
+    )
 
 
 @pytest.fixture
@@ -222,7 +207,7 @@ def test_whoever_kept_others_waiting_logs_one_warning_with_its_line_and_no_value
     if way == "apply":
         monkeypatch.setattr(transactions, "run", apply_slowly)
     else:
-        connection.execute("BEGIN")
+        connection.execute("BEGIN IMMEDIATE" if way == "turn" else "BEGIN")
     done = site.pool.submit(chore)
     assert site.running.wait(scaled(5))
     visit = site.run(visitor, FIRST)

@@ -26,6 +26,7 @@ CREATE TABLE "a""b c" (n);
 CREATE TABLE "+" (n);
 """
 UNCHANGED = "SELECT count(*) FROM unrelated"
+serializable = pytest.mark.parametrize("connection", [False], indirect=True)
 
 
 @pytest.fixture(autouse=True)
@@ -34,9 +35,9 @@ def on_scratch(monkeypatch):
     monkeypatch.setattr(cooperative, "UNSEEN_SECONDS", inf)
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", inf)
     local_reads._select.cache_clear()
-    ran, execute = [], LocalSession.execute
+    ran, repeat = [], LocalSession.repeat
     monkeypatch.setattr(
-        LocalSession, "execute", lambda self, what, **o: ran.append(what.sql) or execute(self, what, **o)
+        LocalSession, "repeat", lambda self, sent: ran.extend(s.sql for s in sent) or repeat(self, sent)
     )
     return ran
 
@@ -95,6 +96,7 @@ def test_a_trigger_counts_that_another_process_has_just_created(site, connection
     assert [value(connection, UNCHANGED), value(connection, UNCHANGED)] == [1, 1]
 
 
+@serializable
 def test_a_select_sees_a_commit_that_is_still_pending(site, connection, monkeypatch):
     pending, go, send = threading.Event(), threading.Event(), GroupCommit.send
 
@@ -116,6 +118,7 @@ def test_a_select_sees_a_commit_that_is_still_pending(site, connection, monkeypa
 
 
 @pytest.mark.parametrize("ends_with", [UNCHANGED, "COMMIT"])
+@serializable
 def test_a_local_read_is_compared_after_the_loss_of_the_turn(site, connection, ends_with):
     with connection.lock:
         connection.execute(FIRST)
@@ -127,6 +130,7 @@ def test_a_local_read_is_compared_after_the_loss_of_the_turn(site, connection, e
             connection.execute(ends_with)
 
 
+@serializable
 def test_a_slow_select_starts_over_where_the_host_sees_it(connection, on_scratch, monkeypatch):
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", 0)
     slow = "SELECT (WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 999) SELECT max(i) FROM c)"

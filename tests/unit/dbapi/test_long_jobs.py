@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack, suppress
+from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi import cooperative, script
-from django_raftsqlite.dbapi.settling import pace, parts
+from django_raftsqlite.dbapi.locking import pace, write_set
 from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
-from django_raftsqlite.node.apply.session import LocalSession
 from django_raftsqlite.node.cluster.turn_timer import TurnTimer
-from django_raftsqlite.node.rows import row_claims, row_waits
-from django_raftsqlite.sqlite.entry import decode_transaction
-from django_raftsqlite.sqlite.replay import row_locks
+from django_raftsqlite.node.exactly_once import RequestSender
+from django_raftsqlite.node.rows import lock_manager, renewals
+from django_raftsqlite.sqlite import lock_modes
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.sqlite.trial import locking, touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
+from tests.support.row_locks import ignored_locks, prefer_the_lease
 from tests.support.shortages import NO_THREAD, fails_once
 
 from .test_chores import VISIT, BusySite
@@ -40,21 +40,22 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
     monkeypatch.setattr(TurnTimer, "_pause", 1000.0)
     monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
-    monkeypatch.setattr(parts, "FREEZE_AT", 10)
+    monkeypatch.setattr(write_set, "MERGE_AT", 2)
+    prefer_the_lease(monkeypatch)
     with ExitStack() as stack:
         yield BusySite(tmp_path / "db.sqlite3", stack, apply_timeout=scaled(5))
 
 
 @pytest.fixture
 def commits(monkeypatch):
-    """The statements of each COMMIT that a session sends."""
-    sent, commit = [], LocalSession.commit
+    """The statements of each COMMIT."""
+    sent, encoder = [], RequestSender.encoder
 
-    def recorded(session, request, **options):
-        sent.append(decode_transaction(request.payload).statements)
-        return commit(session, request, **options)
+    def recorded(sender, statements, *arguments, **options):
+        sent.append(statements)
+        return encoder(sender, statements, *arguments, **options)
 
-    monkeypatch.setattr(LocalSession, "commit", recorded)
+    monkeypatch.setattr(RequestSender, "encoder", recorded)
     return sent
 
 
@@ -68,7 +69,7 @@ def begin(site, *statements, **options):
 def paused(site, *statements, **options):
     job = begin(site, *statements, **options)
     job.transaction.step_aside(Urgency.IF_SAFE)
-    assert job.transaction.state is State.STEPPED_ASIDE
+    assert job.transaction.session is None
     return job
 
 
@@ -99,16 +100,15 @@ def test_a_busy_job_lets_a_request_for_a_lock_pass(site):
     assert taken.result()[0]
 
 
-def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, monkeypatch, commits):
-    monkeypatch.setattr(row_claims, "RENEW_SECONDS", 0.01)
+def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, monkeypatch):
+    monkeypatch.setattr(renewals, "ROW_LOCK_RENEW_SECONDS", 0.01)
     job = paused(site, FIRST)
     waiter = site.start(site.connect().execute, FIRST)
     job.execute(ADD).fetchall()
-    eventually(lambda: site.node.backend()._lease_queue.contested, "a renewal waits")
-    commits.clear()
+    session = job.transaction.session
     for _ in range(300):
         job.execute(ADD).fetchall()
-    assert not commits and not waiter.done()
+    assert job.transaction.session is session and not waiter.done()
     job.commit()
     waiter.result(scaled(5))
 
@@ -149,17 +149,17 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says
     monkeypatch.setattr("django_raftsqlite.dbapi.transaction.WARN_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(warning, "WARN_AFTER_SECONDS", -1.0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 100)
-    monkeypatch.setattr(script, "LIMIT", 100_000)
+    monkeypatch.setattr(write_set, "MAX_BYTES", 99_000)
     job = begin(site, sql)
     visit = site.pool.submit(site.rows, VISIT)
-    eventually(lambda: job.execute("SELECT 1") and job.transaction._stays_because, "the job considers a pause")
+    eventually(lambda: job.execute(ADD) and job.transaction._stays_because, "the job considers a pause")
     assert not visit.done()
     job.commit()
     visit.result(scaled(5))
     assert f"could not let them pass because {why}" in caplog.text
 
 
-@pytest.mark.parametrize(("saves", "state"), [(1, State.STEPPED_ASIDE), (100, State.HAS_TURN)])
+@pytest.mark.parametrize(("saves", "state"), [(1, State.EMPTY), (100, State.HAS_TURN)])
 def test_after_a_write_with_triggers_only_a_short_transaction_steps_aside_when_it_idles(site, saves, state):
     job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
     job.transaction.step_aside(Urgency.IF_SAFE)
@@ -179,17 +179,17 @@ def test_a_job_keeps_its_turn_if_it_asks_to(site):
     job.commit()
 
 
-def test_a_job_without_a_thread_for_its_locks_keeps_its_turn_and_its_ids(site):
+def test_a_job_without_a_thread_for_its_locks_keeps_its_ids(site):
     job = begin(site)
     ((own,),) = job.execute(ADD).fetchall()
-    with fails_once(row_claims, "start_thread", NO_THREAD):
+    with fails_once(renewals, "start_thread", NO_THREAD):
         work_until_done(job, "SELECT 1 FROM item", visit := site.pool.submit(site.rows, ADD))
     job.commit()
     assert visit.result() == [(own + 1,)]
 
 
-def test_a_job_settles_its_script_before_that_outgrows_its_limit(site, monkeypatch):
-    monkeypatch.setattr(script, "LIMIT", 50_000)
+def test_only_the_values_of_a_jobs_writes_count_towards_its_limit(site, monkeypatch):
+    monkeypatch.setattr(write_set, "MAX_BYTES", 50_000)
     monkeypatch.setattr(pace, "WORK_FACTOR", 0)
     job = begin(site, *[ADD] * 300)
     work_until_done(job, ADD, site.pool.submit(site.rows, VISIT))
@@ -215,14 +215,14 @@ def test_a_run_of_one_shape_is_committed_as_a_few_statements_in_any_order_of_its
     assert site.rows("SELECT * FROM item") == seen
 
 
-def test_a_pause_publishes_only_the_new_locks(site, commits):
+def test_a_pause_reports_only_the_new_locks_and_writes_no_entry(site, commits):
     job = paused(site, MANY)
-    for count in (1, 20):
-        for _ in range(count):
+    commits.clear()
+    with mock.patch.object(job.node, "lock_rows", wraps=job.node.lock_rows) as asked:
+        for _ in range(20):
             job.execute(ADD).fetchall()
         job.transaction.step_aside(Urgency.IF_SAFE)
-        sizes = [len(value) for each in commits[-1] for value in each.parameters if isinstance(value, bytes)]
-        assert 0 < sum(sizes) < 1000
+    assert sum(len(each.args[0].locks) for each in asked.call_args_list) == 20 and not commits
 
 
 @pytest.mark.parametrize(
@@ -246,7 +246,7 @@ def test_two_tenants_change_thousands_of_rows_of_one_table_without_waiting_for_e
 def test_a_table_is_locked_above_the_limit_of_rows_which_counts_no_unique_values_or_repeats(
     site, monkeypatch, rows, waits
 ):
-    monkeypatch.setattr(row_locks, "MAX_ROWS", 20)
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 20)
     job = paused(site, *(f"INSERT INTO item (name) VALUES ('{n}')" for n in range(rows)))
     job.execute("UPDATE item SET n = 5 WHERE id > 3")
     job.transaction.step_aside(Urgency.IF_SAFE)
@@ -264,18 +264,18 @@ def test_a_large_write_outside_a_transaction_locks_only_its_rows_while_it_waits(
     assert waiter.result(scaled(5)).rowcount == 1503
 
 
-def test_skip_locked_passes_the_rows_of_a_job_in_two_rounds(site, monkeypatch):
+def test_skip_locked_passes_the_rows_of_a_job_in_a_few_rounds(site, monkeypatch):
     for _ in range(4):
         site.rows(MANY)
     paused(site, "UPDATE item SET n = 0 WHERE id < 5000")
     worker, queries, run = begin(site), [], locking.run
     monkeypatch.setattr(locking, "run", lambda *arguments: queries.append(arguments[1].sql) or run(*arguments))
     assert worker.execute(f"SELECT id FROM item ORDER BY id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == [(5000,)]
-    assert len("".join(queries)) < 1000
+    assert len(queries) <= 5
 
 
 def test_a_job_whose_script_is_too_large_to_repeat_commits_if_it_keeps_its_turn(site, monkeypatch):
-    monkeypatch.setattr(script, "LIMIT", 50_000)
+    monkeypatch.setattr(write_set, "MAX_BYTES", 50_000)
     monkeypatch.setattr(pace, "WORK_FACTOR", 0)
     begin(site, MANY, f"INSERT INTO keyless VALUES ('{'x' * 50_000}')", ADD).commit()
     assert site.rows("SELECT count(*) FROM item") == [(1504,)]
@@ -314,7 +314,7 @@ def test_a_lost_turn_never_makes_a_job_write_back_a_value_that_it_had_left_uncha
 
 
 def test_the_rows_of_a_waiting_statement_count_as_work_in_a_deadlock(site, monkeypatch):
-    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(lock_manager, "DEADLOCK_SECONDS", 0.0)
     site.rows(MANY)
     short, job = paused(site, *["UPDATE item SET n = n + 1 WHERE id = 1500"] * 11), begin(site)
     updating = site.start(job.execute, "UPDATE item SET n = 1")
@@ -330,7 +330,7 @@ def test_an_explicit_id_waits_for_the_jobs_new_row(site):
     assert isinstance(waiter.exception(scaled(5)), IntegrityError)
 
 
-def test_a_rollback_into_the_settled_part_frees_its_rows_and_sends_none_of_them(site):
+def test_a_rollback_into_merged_writes_frees_its_rows_and_sends_none_of_them(site):
     job = paused(site, FIRST, "SAVEPOINT a", SECOND, MANY)
     waiter = site.start(site.connect().execute, SECOND)
     job.execute("ROLLBACK TO a")
@@ -342,17 +342,17 @@ def test_a_rollback_into_the_settled_part_frees_its_rows_and_sends_none_of_them(
 @pytest.mark.parametrize(
     "own", ["UPDATE item SET n = n", "UPDATE item SET n = 5", f"SELECT id FROM item {FOR_UPDATE}"]
 )
-def test_a_quick_return_notices_a_change_of_any_column_even_if_the_locks_were_ignored(site, monkeypatch, own):
+def test_a_quick_return_notices_a_change_of_any_column_even_if_the_locks_were_ignored(site, own):
     site.rows(MANY)
     job = paused(site, own)
-    monkeypatch.setattr(locking.Locking, "_blocker", lambda *_: None)
-    site.rows("UPDATE item SET name = 'changed' WHERE id = 700")
+    with ignored_locks():
+        site.rows("UPDATE item SET name = 'changed' WHERE id = 700")
     with pytest.raises(TransactionConflict):
         job.commit()
 
 
 @pytest.mark.parametrize("children", [1, 1500])
-def test_a_commit_waits_for_the_parents_of_settled_rows(site, children):
+def test_a_commit_waits_for_the_parents_of_merged_rows(site, children):
     site.rows(MANY)
     job = paused(site, f"INSERT INTO line (item) SELECT id + 1 FROM item ORDER BY id LIMIT {children}")
     holder = paused(site, "DELETE FROM item WHERE id = 2")
@@ -364,7 +364,7 @@ def test_a_commit_waits_for_the_parents_of_settled_rows(site, children):
 
 @pytest.mark.parametrize("job_waits_first", [True, False])
 def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch, job_waits_first):
-    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(lock_manager, "DEADLOCK_SECONDS", 0.0)
     job, short = paused(site, FIRST, *[ADD] * 20), paused(site, SECOND)
     order = [(job, SECOND), (short, FIRST)][:: 1 if job_waits_first else -1]
     waits = {each: site.start(each.execute, sql) for each, sql in order}
@@ -374,7 +374,7 @@ def test_in_a_deadlock_with_a_job_the_short_transaction_fails(site, monkeypatch,
 
 
 def test_a_transaction_that_only_queues_for_a_row_of_a_deadlock_is_not_its_victim(site, monkeypatch):
-    monkeypatch.setattr(row_waits, "DEADLOCK_SECONDS", 0.0)
+    monkeypatch.setattr(lock_manager, "DEADLOCK_SECONDS", 0.0)
     job, smaller = paused(site, FIRST, *[ADD] * 40), paused(site, SECOND, *[ADD] * 20)
     bystander = site.start(begin(site).execute, FIRST)
     waits = [site.start(each.execute, sql) for each, sql in ((smaller, FIRST), (job, SECOND))]
@@ -382,16 +382,3 @@ def test_a_transaction_that_only_queues_for_a_row_of_a_deadlock_is_not_its_victi
     waits[1].result(scaled(5))
     job.commit()
     bystander.result(scaled(5))
-
-
-def test_until_all_members_know_segments_records_keep_their_old_form_and_a_large_job_its_turn(site, monkeypatch):
-    monkeypatch.setattr(cooperative, "read_protocol", lambda _: 7)
-    job = paused(site, *[ADD] * 20)
-    ((record,),) = site.rows("SELECT value FROM _raftsqlite_meta WHERE key GLOB '[rk][oe][wy]s *'")
-    assert len(row_locks.unpack(record)) == 9
-    job.execute(MANY)
-    visit = site.pool.submit(site.rows, SECOND)
-    eventually(lambda: job.execute("SELECT 1") and "older release" in job.transaction._stays_because, "it stays")
-    monkeypatch.undo()
-    work_until_done(job, ADD, visit)
-    job.commit()

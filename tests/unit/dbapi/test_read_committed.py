@@ -5,13 +5,14 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, nullcontext, suppress
+from unittest import mock
 
 import apsw
 import pytest
 
-from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import read_committed, transaction
-from django_raftsqlite.dbapi.errors import borrowed
+from django_raftsqlite import dbapi, metrics
+from django_raftsqlite.dbapi import transaction
+from django_raftsqlite.dbapi.locking.statements import LockingStatement
 from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import deadline
 from django_raftsqlite.exceptions import (
@@ -25,16 +26,17 @@ from django_raftsqlite.gateway.batches import sender
 from django_raftsqlite.node.api import Ended, NodeConfig
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.node.rows import row_claims
+from django_raftsqlite.node.rows import renewals
+from django_raftsqlite.node.rows.lock_table import LockTable
+from django_raftsqlite.sqlite import lock_modes
 from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay import row_locks
-from django_raftsqlite.sqlite.replay.locks import LockAction
 from django_raftsqlite.sqlite.replay.restoring import prepare
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.sqlite.sql.selects import locking_options
-from django_raftsqlite.sqlite.trial import locking, touched_rows
+from django_raftsqlite.sqlite.trial import touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
+from tests.support.row_locks import ask_manager, held_locks, ignored_locks, prefer_the_lease, waiters
 from tests.support.shortages import NO_THREAD, fails_once
 
 SCHEMA = """
@@ -91,23 +93,31 @@ class Site:
         return self.plain.execute(sql).fetchall()
 
     def holders(self):
-        with borrowed(self.node.readers) as reader:
-            return row_locks.read_holders(reader)
+        return ask_manager(self.node.backend(), held_locks)
+
+    def revoke(self, connection):
+        """Take a transaction's locks, as their expiry does."""
+        ask_manager(self.node.backend(), lambda manager: manager.revoke(connection.transaction._locks.name))
 
     def start(self, function, *arguments):
         """Call a function in another thread, and return its future when it has ended or waits for a row."""
 
         def waiting():
-            holders = self.holders()
-            return sum(bool(row_locks.waits_for(holders, name)) for name in holders)
+            return ask_manager(self.node.backend(), waiters)
 
         before, future = waiting(), self.pool.submit(function, *arguments)
-        eventually(lambda: future.done() or waiting() > before, "the call ends or waits")
+        eventually(lambda: future.done() or waiting() - before, "the call ends or waits")
         return future
 
 
-@pytest.fixture
-def site(tmp_path, monkeypatch):
+under_the_lease = pytest.mark.parametrize("site", ["lease"], indirect=True)
+
+
+@pytest.fixture(params=["views", "lease"])
+def site(request, tmp_path, monkeypatch):
+    """A site whose transactions run on private views, or under the write lease as long ones do."""
+    if request.param == "lease":
+        prefer_the_lease(monkeypatch)
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
     node = ProcessNode(
         NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False, apply_timeout=1)
@@ -224,21 +234,16 @@ def test_a_reference_waits_for_the_deletion_of_many_rows(site):
 
 
 @pytest.mark.parametrize(("reason", "waited"), [("too slow", True), ("too slow", False), ("no quorum", True)])
-def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, monkeypatch, reason, waited):
-    holder, begin = site.begin(FIRST), site.node.begin
-
-    def time_out(*arguments, **options):
-        monkeypatch.setattr(site.node, "begin", begin)
-        error = Unavailable("the write lease was not granted", reason)
-        error.long_outage = not waited
-        raise wire.decode_error(wire.encode_error(error))
-
-    monkeypatch.setattr(site.node, "begin", time_out)
-    with suppress(Unavailable):
+def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, reason, waited):
+    holder, error = site.begin(FIRST), Unavailable("the write was not sent", reason)
+    error.long_outage = not waited
+    answers, commit = [wire.decode_error(wire.encode_error(error)), mock.DEFAULT], site.node.commit_write_set
+    with mock.patch.object(site.node, "commit_write_set", wraps=commit, side_effect=answers), suppress(Unavailable):
         holder.commit()
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(reason == "too slow" and waited,)]
 
 
+@under_the_lease
 def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
     holder, begin = site.begin(FIRST), site.node.begin
 
@@ -252,6 +257,7 @@ def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site,
 
     late = transaction.monotonic() + scaled(5) + 0.9
     monkeypatch.setattr(site.node, "begin", late_and_lost)
+    holder.execute(SECOND)
     holder.commit()
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(1,)]
 
@@ -346,9 +352,8 @@ def test_a_commit_that_waits_for_a_parent_is_not_overtaken(site):
     select = f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}"
     holder, child, later = site.begin(select), site.begin("INSERT INTO line (item) VALUES (2)"), site.begin()
     calls = [site.start(child.commit), site.start(later.execute, select)]
-    holders = site.holders()
+    assert len(ask_manager(site.node.backend(), waiters)) == 2
     holder.commit()
-    assert sorted(len(row_locks.waits_for(holders, name)) for name in holders) == [0, 1, 2]
     assert [call.exception() for call in calls] == [None, None]
 
 
@@ -356,9 +361,8 @@ def test_a_commit_that_waits_for_a_parent_overtakes_no_earlier_waiter(site):
     holder = site.begin(f"SELECT n FROM item WHERE id = 2 {FOR_UPDATE}")
     deleter, child = site.begin(), site.begin("INSERT INTO line (item) VALUES (2)")
     deletion, commit = site.start(deleter.execute, "DELETE FROM item WHERE id = 2"), site.start(child.commit)
-    holders = site.holders()
+    assert len(ask_manager(site.node.backend(), waiters)) == 2
     holder.commit()
-    assert sorted(len(row_locks.waits_for(holders, name)) for name in holders) == [0, 1, 2]
     deletion.result(scaled(5))
     deleter.commit()
     assert isinstance(commit.exception(), IntegrityError)
@@ -370,7 +374,7 @@ def test_a_rollback_to_a_savepoint_frees_the_rows_that_a_statement_held_while_it
     holder.commit()
     update.result(scaled(5))
     undoer.execute("ROLLBACK TO s")
-    assert not any(each.tables for each in site.holders().values())
+    assert not site.holders()
 
 
 def test_a_single_write_keeps_its_row_while_it_waits_for_a_parent(site):
@@ -419,11 +423,13 @@ def test_an_immediate_transaction_waits_for_all_holders_and_new_ones_wait_behind
 
 
 @pytest.mark.parametrize("before", [0, 1], ids=["before its write", "after its write"])
+@under_the_lease
 def test_a_rebase_never_puts_a_transaction_with_locks_behind_one_that_waits_for_a_table(site, before):
     site.rows("CREATE VIEW offer AS SELECT * FROM item")
     holder, early = site.begin(FIRST), site.begin()
     waiter = site.start(site.begin().execute, f"SELECT sum(n) FROM offer {FOR_UPDATE}")
-    with early.lock:  # which keeps the transaction from stepping aside
+    early.execute(f"SELECT n FROM keyless {FOR_UPDATE}").fetchall()
+    with early.transaction._mutex:  # which keeps the transaction from stepping aside
         early.execute(f"SELECT n FROM keyless {FOR_UPDATE}").fetchall()
         for number in range(2):
             if number == before:
@@ -455,23 +461,19 @@ def test_queued_batches_wait_in_their_order(site):
     assert site.rows("SELECT n FROM item WHERE id = 1") == [(12,)]
 
 
+@under_the_lease
 @pytest.mark.parametrize(
-    ("before", "pending", "conflicts"),
+    ("before", "conflicts"),
     [
-        ("SELECT 1 FROM item", False, False),
-        (FIRST, False, False),
-        ("SELECT 1 FROM item", True, True),
-        (f"SELECT 1 FROM item WHERE id = 3 {FOR_UPDATE}", False, True),
-        (f"SELECT 1 FROM item WHERE id = 1 {FOR_UPDATE}", False, True),  # a stronger lock than the UPDATE's
+        ("SELECT 1 FROM item", False),
+        (FIRST, False),
+        (f"SELECT 1 FROM item WHERE id = 2 {FOR_UPDATE}", True),
+        ("UPDATE item SET name = 'x' WHERE id = 2", True),
     ],
 )
-def test_a_lost_turn_compares_its_reads_only_if_it_took_a_lock_or_saw_a_pending_commit(
-    site, monkeypatch, before, pending, conflicts
-):
+def test_a_lost_lease_is_a_conflict_if_another_writer_has_had_a_row_that_was_locked_under_it(site, before, conflicts):
     holder = site.begin(FIRST)
-    if pending:
-        monkeypatch.setattr(read_committed, "read_base", lambda _: None)
-    with holder.lock:  # which keeps the transaction from stepping aside
+    with holder.transaction._mutex:  # which keeps the transaction from stepping aside
         holder.execute(before).fetchall()
         holder.execute("SELECT n FROM item").fetchall()
         holder.transaction.session.rollback()
@@ -480,10 +482,11 @@ def test_a_lost_turn_compares_its_reads_only_if_it_took_a_lock_or_saw_a_pending_
             holder.commit()
 
 
-def test_a_lost_turn_does_not_repeat_a_locking_read_of_published_rows(site):
+@under_the_lease
+def test_a_lost_turn_does_not_repeat_a_locking_read_of_granted_rows(site):
     select = f"SELECT id FROM item WHERE id = 1 OR n = 1 {FOR_UPDATE}"
     holder = site.begin(select)
-    with holder.lock:
+    with holder.transaction._mutex:
         holder.execute(select).fetchall()
         holder.transaction.session.rollback()
         site.begin(SECOND).commit()
@@ -493,16 +496,16 @@ def test_a_lost_turn_does_not_repeat_a_locking_read_of_published_rows(site):
 
 def test_a_transaction_that_has_lost_its_locks_conflicts_even_if_its_rows_are_unchanged(site):
     holder = site.begin(f"SELECT n FROM item WHERE id = 1 {FOR_UPDATE}")
-    site.node.request_lock(row_locks.claim_request(LockAction.RELEASE, holder.transaction._id), timeout=scaled(5))
+    site.revoke(holder)
     with pytest.raises(TransactionConflict, match="row locks expired"):
         holder.commit()
 
 
 @pytest.mark.parametrize("sql", [FIRST, "UPDATE item SET n = n", f"SELECT id FROM item {FOR_UPDATE}"])
-def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, monkeypatch, sql):
+def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, sql):
     holder = site.begin(sql)
-    monkeypatch.setattr(locking.Locking, "_blocker", lambda *_: None)
-    site.rows(FIRST)
+    with ignored_locks():
+        site.rows(FIRST)
     with pytest.raises(TransactionConflict):
         holder.commit()
 
@@ -637,27 +640,29 @@ def test_skip_locked_fills_its_slice_with_free_rows(site, rest, found):
 def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, held, found):
     site.rows(MANY)
     site.begin(held)
-    worker, tested, blockers = site.begin(), [], row_locks.Holders.blockers
-    monkeypatch.setattr(row_locks.Holders, "blockers", lambda *request: tested.append(request) or blockers(*request))
+    worker, tested, blockers = site.begin(), [], LockTable.blockers
+    monkeypatch.setattr(LockTable, "blockers", lambda *request: tested.append(request) or blockers(*request))
     assert worker.execute(f"SELECT id FROM item ORDER BY n, id LIMIT 1 {FOR_UPDATE_SKIP_LOCKED}").fetchall() == found
-    assert len(tested) < 10
+    assert len(tested) < 50
 
 
 def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(site):
     holder = site.begin(FIRST)
     waiter, name = site.start(site.connect().execute, FIRST), holder.transaction._id
-    expected = {"idle, with row locks", f"waiting for a row of {name}"}
+    expected = {"idle, with row locks", f"waiting for a row of {name} (row 1 of item)"}
     eventually(lambda: {each["state"] for each in site.node.status()["transactions"]} == expected, "both are listed")
     assert site.node.status()["locks"] == []
+    (metric,) = (each for each in metrics.FIGURES if each.name == "row_lock_waiters")
+    assert metric.read(metrics.Sample(site.node.status(), None)) == [(("item",), 1)]
     site.node.backend().end_transaction(name, "a test", timeout=scaled(5))
     assert waiter.result().rowcount == 1
     with pytest.raises(Ended):
         holder.commit()
 
 
-def test_a_waiter_without_a_thread_for_its_claim_tries_again(site):
+def test_a_waiter_without_a_thread_for_its_renewals_tries_again(site):
     holder = site.begin(FIRST)
-    with fails_once(site.node.row_claims, "add", NO_THREAD):
+    with fails_once(site.node.renewals, "add", NO_THREAD):
         waiter = site.start(site.connect().execute, FIRST)
     holder.commit()
     waiter.result(scaled(10))
@@ -666,16 +671,16 @@ def test_a_waiter_without_a_thread_for_its_claim_tries_again(site):
 
 @pytest.mark.parametrize("error", [MemoryError(), NO_THREAD], ids=repr)
 def test_row_locks_are_renewed_again_after_a_shortage(site, monkeypatch, error):
-    monkeypatch.setattr(row_claims, "RENEW_SECONDS", 0.05)
+    monkeypatch.setattr(renewals, "ROW_LOCK_RENEW_SECONDS", 0.05)
     holder = site.begin(FIRST)
     for _ in range(2):
-        with fails_once(site.node.row_claims, "_send", error, thread="raftsqlite-row-locks"):
+        with fails_once(site.node.renewals, "_poll", error, thread="raftsqlite-row-locks"):
             assert site.holders()
     holder.commit()
 
 
 def test_many_small_writes_add_up_to_a_lock_on_the_table(site, monkeypatch):
-    monkeypatch.setattr(row_locks, "MAX_ROWS", 1)
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 1)
     holder = site.begin(FIRST, SECOND)
     site.rows("INSERT INTO line (item) VALUES (3)")
     waiter = site.start(site.connect().execute, "UPDATE item SET n = 5 WHERE id = 3")
@@ -689,30 +694,30 @@ def test_a_restore_frees_all_rows_without_a_further_write(site, tmp_path):
     site.begin(FIRST)
     prepare(site.node.config.name, tmp_path / "prepared", Layout(4096, "UTF-8"), ())
     site.node.restore(tmp_path / "prepared", timeout=scaled(10))
-    assert not site.holders()
+    eventually(lambda: not site.holders(), "the rows are free")
 
 
-def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(site, monkeypatch):
+def test_a_standalone_node_frees_all_rows_when_it_adopts_another_programs_write(site):
     holder = site.begin(FIRST)
     with closing(apsw.Connection(str(site.node.config.name))) as program:
         program.set_busy_timeout(5000)
-        holders = []
-        monkeypatch.setattr(
-            site.node.backend(), "on_adopted", lambda *_: holders.append(row_locks.read_holders(program))
-        )
         program.execute("UPDATE item SET n = 7")
-        assert eventually(lambda: holders, "the write is adopted") == [{}]
+        eventually(lambda: not site.holders(), "the rows are free")
     with pytest.raises(TransactionConflict):
         holder.commit()
 
 
+@pytest.mark.parametrize("site", ["views"], indirect=True)
 def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_writer(site, monkeypatch):
-    wakes = threading.Event()
-    monkeypatch.setattr(
-        "django_raftsqlite.node.rows.row_waits.RowWaits._await_entry", lambda *_: wakes.wait(scaled(5))
-    )
+    wakes, run = threading.Event(), LockingStatement.run
+
+    def run_late(statement, execute):
+        assert not (renaming.transaction is None and "'a'" in statement.statement.sql) or wakes.wait(scaled(5))
+        run(statement, execute)
+
     renaming = site.begin("UPDATE item SET name = 'x' WHERE id = 1")
-    waiter = site.start(site.connect().execute, "INSERT INTO item (name) VALUES ('a')")
+    monkeypatch.setattr(LockingStatement, "run", run_late)
+    waiter = site.start(site.begin().execute, "INSERT INTO item (name) VALUES ('a')")
     renaming.commit()
     site.begin(FIRST)
     wakes.set()

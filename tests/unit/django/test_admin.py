@@ -364,7 +364,7 @@ def test_a_transaction_is_shown_and_ended_by_who_may_act(people: dict[str, Clien
 
         def act() -> str:
             looked, acted = (people[who].get(URL).content.decode() for who in (LOOKER, BOSS))
-            assert "idle, with the write lease" in looked and "idle, with the write lease" in acted
+            assert "idle, with row locks" in looked and "idle, with row locks" in acted
             assert 'name="transaction"' not in looked
             (name,) = re.findall(r'name="transaction" value="(\w+)"', acted)
             url = f"{URL}default/end/"

@@ -37,6 +37,7 @@ from django_raftsqlite.base import DatabaseWrapper
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.registry import open_node
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from tests.support.row_locks import prefer_the_lease
 
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.setups("postgresql", "bare")]
 
@@ -308,6 +309,7 @@ def test_a_conflict_met_while_an_inner_block_is_undone_is_told_as_one(
     monkeypatch: pytest.MonkeyPatch, statement: str, then: str
 ) -> None:
     """atomic() hides it, and would then call the outer block broken, or roll it back as quietly as it commits."""
+    prefer_the_lease(monkeypatch)
     met = []
 
     def lose_the_transaction(execute, sql, *arguments):

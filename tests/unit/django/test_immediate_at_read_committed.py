@@ -36,5 +36,5 @@ def test_a_migration_keeps_its_barrier_after_a_library_has_changed_the_mode(data
     with opened(READ_COMMITTED) as wrapper:
         wrapper.cursor().execute("BEGIN EXCLUSIVE")
         wrapper.connection.keep_turn()
-        author = wrapper.connection.transaction._author()
-        assert author.exclusive and not author.takes_locks
+        policy = wrapper.connection.transaction.policy
+        assert policy.exclusive and not policy.locks_rows

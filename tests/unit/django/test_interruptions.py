@@ -23,8 +23,9 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.trial import scratch as scratch_module
+from django_raftsqlite.sqlite.trial.views import View
 from tests.support.deadlines import scaled
+from tests.support.row_locks import prefer_the_lease
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -149,7 +150,7 @@ def test_a_wait_for_the_write_lease_that_is_interrupted_leaves_the_queue() -> No
     assert texts() == ["holder", "on the same connection", "on another one"]
 
 
-def test_a_statement_that_is_interrupted_on_scratch_ends_its_transaction() -> None:
+def test_a_statement_that_is_interrupted_on_a_view_ends_its_transaction() -> None:
     """It may or may not have been executed: COMMIT must not send less than the application saw."""
     with contextlib.ExitStack() as stack:
         stack.enter_context(pytest.raises(TransactionConflict, match="KeyboardInterrupt"))
@@ -166,20 +167,20 @@ def test_a_statement_that_is_interrupted_on_scratch_ends_its_transaction() -> No
 
 
 def signal_in_statement(sql: str) -> None:
-    original = scratch_module.Scratch.execute
+    original = View.execute
 
     def execute(self: Any, statement: Any) -> Any:
         result = original(self, statement)
-        scratch_module.Scratch.execute = original  # type: ignore[method-assign]
+        View.execute = original  # type: ignore[method-assign]
         signal.raise_signal(signal.SIGINT)
         return result
 
-    scratch_module.Scratch.execute = execute  # type: ignore[method-assign]
+    View.execute = execute  # type: ignore[method-assign]
     try:
         with connection.cursor() as cursor:
             cursor.execute(sql)
     finally:
-        scratch_module.Scratch.execute = original  # type: ignore[method-assign]
+        View.execute = original  # type: ignore[method-assign]
 
 
 def test_an_autocommit_write_that_is_interrupted_is_there_once_or_not_at_all(pause: Any) -> None:
@@ -217,15 +218,18 @@ def test_a_commit_that_is_interrupted_leaves_nothing_locked(pause: Any, elsewher
 def test_what_lies_on_top_of_an_interrupted_commit_is_not_lost(
     pause: Any, elsewhere: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next transaction of the node works on top of a COMMIT on its way, whose author gives up."""
+    """The next serializable transaction works on top of a COMMIT on its way, whose author gives up."""
     monkeypatch.setattr(
         "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
     )  # the machine may stand still
     account = Account.objects.create(name="a", balance=0)
     backend: Any = node().backend()
+    monkeypatch.setattr(connection.connection, "read_committed", False)
     entered, done = threading.Event(), threading.Event()
 
     def on_top() -> None:
+        connection.ensure_connection()
+        connection.connection.read_committed = False
         assert pause.reached.wait(TIMEOUT_SECONDS)
         with transaction.atomic():
             read = Account.objects.select_for_update().get(pk=account.pk)
@@ -296,8 +300,9 @@ def test_a_select_for_update_that_is_interrupted_gives_the_lock_back(elsewhere: 
 # Connections that are closed or dropped --------------------------------------------------------------------------
 
 
-def test_a_closed_connection_frees_the_lease_at_once(elsewhere: Any) -> None:
+def test_a_closed_connection_frees_the_lease_at_once(monkeypatch, elsewhere: Any) -> None:
     """Also half-read SELECTs are given up; the connection opens again by itself."""
+    prefer_the_lease(monkeypatch)
     Event.objects.bulk_create([Event(text=f"{n}") for n in range(600)])
     with pytest.raises(ZeroDivisionError), transaction.atomic():
         rows = Event.objects.iterator(chunk_size=10)

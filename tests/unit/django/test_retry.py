@@ -21,6 +21,7 @@ from django_raftsqlite import CommitOutcomeUnknown, LeaseTimeout, TransactionCon
 from django_raftsqlite import exceptions as driver
 from django_raftsqlite import retry as retry_in_package
 from django_raftsqlite.node.registry import ProcessNode
+from tests.support.row_locks import prefer_the_lease
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -426,6 +427,19 @@ def texts():
     return list(Event.objects.values_list("text", flat=True))
 
 
+def test_an_id_from_the_leader_is_not_used_again_so_its_object_can_be_saved() -> None:
+    event = Event(text="mine")
+    retried(event.save, event.save, lambda: Event.objects.create(text="other"))
+    assert texts() == ["mine", "other"]
+
+
+@pytest.fixture
+def reused_ids(monkeypatch):
+    """Under the write lease, ids come from SQLite, which uses them again after a rollback."""
+    prefer_the_lease(monkeypatch)
+
+
+@pytest.mark.usefixtures("reused_ids")
 def test_the_ids_of_a_failed_attempt_are_reserved_before_the_next(elsewhere) -> None:
     event = Event(text="mine")
     retried(event.save, lambda: (elsewhere(lambda: Event.objects.create(text="other")), event.save()))
@@ -438,6 +452,7 @@ def test_the_ids_of_a_failed_attempt_are_reserved_before_the_next(elsewhere) -> 
     "use",
     [Event.save, Event.delete, Event.refresh_from_db, lambda event: Event.objects.bulk_update([event], ["text"])],
 )
+@pytest.mark.usefixtures("reused_ids")
 def test_an_object_whose_id_another_row_has_taken_is_refused(on, insert, use) -> None:
     event = Event(text="mine")
     with pytest.raises(TransactionConflict, match="another row has got that id"):
@@ -445,6 +460,7 @@ def test_an_object_whose_id_another_row_has_taken_is_refused(on, insert, use) ->
     assert texts() == ["other"]
 
 
+@pytest.mark.usefixtures("reused_ids")
 def test_a_child_that_holds_a_taken_id_is_refused() -> None:
     line = OrderLine(product=Product.objects.create(price=1), quantity=1, unit_price=1)
 
@@ -456,6 +472,7 @@ def test_a_child_that_holds_a_taken_id_is_refused() -> None:
     assert not OrderLine.objects.exists()
 
 
+@pytest.mark.usefixtures("reused_ids")
 def test_a_block_that_builds_its_objects_is_repeated_although_their_ids_were_taken() -> None:
     def create():
         Event.objects.create(text="mine").save()

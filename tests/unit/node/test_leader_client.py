@@ -39,7 +39,8 @@ WALL = 1_700_000_000_000
 class Port:
     """One member's host and consensus layer, reduced to what the core and the turns ask of them."""
 
-    term = 0
+    term = payload_term = 0
+    lineage = b""
 
     def __init__(self, cluster: Cluster, address: str) -> None:
         self.cluster = cluster
@@ -138,6 +139,7 @@ class Cluster:
                 deadline_clock=DeadlineClock(0.0),
                 health=self.health[a],
                 read_lease=ReadLeaseClient(self.ports[a], Mock(), Mock()),
+                hint_file=Mock(),
             )
             for a in MEMBERS
         }

@@ -38,6 +38,8 @@ class Call:
 
 
 class FakeSession:
+    meets_locks = False
+
     def __init__(self, backend: FakeBackend) -> None:
         self._backend = backend
         self.base = BASE

@@ -10,6 +10,7 @@ from django_raftsqlite.node.api import Author, Ended, Moved
 from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn
 from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
 from django_raftsqlite.node.messages import Host
+from django_raftsqlite.node.rows.lock_client import LockClient
 
 
 @pytest.fixture
@@ -19,7 +20,7 @@ def turns() -> LeaseQueue:
 
 @pytest.fixture
 def transactions(turns: LeaseQueue) -> Transactions:
-    return Transactions(turns)
+    return Transactions(turns, LockClient(Mock()), list)
 
 
 def session(name: str = "a") -> Turn:

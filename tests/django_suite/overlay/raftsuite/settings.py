@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import django
 
 from raftsuite.databases import databases
@@ -13,3 +15,7 @@ USE_TZ = False
 TEST_RUNNER = "raftsuite.runner.Runner"
 if django.VERSION < (6, 0):
     DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+if os.environ.get("RAFTSUITE_ON_VIEWS"):  # a TestCase otherwise keeps the write lease, and never meets a private view
+    from django_raftsqlite.dbapi import Connection
+
+    Connection.keep_turn_while = lambda *_: None

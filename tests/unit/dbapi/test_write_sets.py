@@ -1,4 +1,4 @@
-"""A transaction that steps aside makes the changes that plain SQLite makes, however its writes are settled."""
+"""A transaction makes the changes that plain SQLite makes, however its write set is merged and replayed."""
 
 from __future__ import annotations
 
@@ -9,16 +9,15 @@ import apsw
 import pytest
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi.errors import borrowed
-from django_raftsqlite.dbapi.settling import merging, parts
-from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.locking import merging, write_set
 from django_raftsqlite.exceptions import IntegrityError
 from django_raftsqlite.node.api import NodeConfig, Urgency
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.sqlite.replay import row_locks
+from django_raftsqlite.sqlite.lock_modes import WHOLE
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from django_raftsqlite.sqlite.trial import touched_rows
 from tests.support.deadlines import scaled
+from tests.support.row_locks import ask_manager, held_locks
 from tests.support.seeds import choose_seed
 
 KEY = "id INTEGER PRIMARY KEY AUTOINCREMENT"
@@ -51,9 +50,9 @@ def schema():
     yield "UPDATE child SET parent = id"
 
 
-def run_of_statements(random, ids):
+def run_of_statements(random, ids, tables):
     """Return some statements of one shape, as a loop would send them."""
-    table, order = random.choice(list(TABLES)), random.choice([sorted, list, lambda rows: sorted(rows)[::-1]])
+    table, order = random.choice(tables), random.choice([sorted, list, lambda rows: sorted(rows)[::-1]])
     rows = order(random.choices(range(1, ROWS + 1), k=random.randint(1, 6)))
     insert = f"INSERT INTO {table} (id, mine, a, rank) VALUES (?, 1, ?, ?)"
     return random.choice(
@@ -78,8 +77,9 @@ def run_of_statements(random, ids):
 
 def program(random):
     ids, depth = iter(random.sample(range(100, 1000), 900)), 0
+    tables = list(TABLES)[: random.choice([5, None])]  # writes to the others escalate to the write lease
     for _ in range(25):
-        yield from run_of_statements(random, ids)
+        yield from run_of_statements(random, ids, tables)
         action = random.choice(["SAVEPOINT", "RELEASE", "ROLLBACK TO", None, None])
         if action == "SAVEPOINT":
             yield f"SAVEPOINT s{(depth := depth + 1)}", ()
@@ -90,9 +90,8 @@ def program(random):
 
 
 def locked_tables(node):
-    with borrowed(node.readers) as reader:
-        holders = row_locks.read_holders(reader).values()
-    return {table for holder in holders for table in TABLES if holder.mode_of(table, row_locks.WHOLE)}
+    holders = ask_manager(node.backend(), held_locks).values()
+    return {table for held in holders for table, keys in held.items() if WHOLE in keys}
 
 
 def outcome(connection, sql, parameters):
@@ -107,7 +106,7 @@ def outcome(connection, sql, parameters):
 def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_path, monkeypatch, case):
     random = Random(f"{choose_seed()} {case}")
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
-    monkeypatch.setattr(parts, "FREEZE_AT", random.choice([1, 8, 500]))
+    monkeypatch.setattr(write_set, "MERGE_AT", random.choice([1, 8, 500]))
     monkeypatch.setattr(merging, "MAX_ROWS", random.choice([2, 100]))
     monkeypatch.setattr(touched_rows, "LARGE_ROWS", random.choice([2, 1000]))
     with ExitStack() as stack:
@@ -124,7 +123,7 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
         job.read_committed, visits, share = True, [], random.choice([0.05, 0.3])
         for sql, parameters in [("BEGIN", ()), *program(random)]:
             assert outcome(job, sql, parameters) == outcome(plain, sql, parameters), (sql, parameters)
-            if random.random() < share and job.transaction.state is State.HAS_TURN:
+            if random.random() < share:
                 job.transaction.step_aside(Urgency.NOW)  # also after a write with triggers
                 locked = locked_tables(node)
                 assert locked <= {"clustered"}, "only WITHOUT ROWID hides which row an UPDATE has left unchanged"
@@ -136,11 +135,4 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
         for table in [*TABLES, "log"]:
             everything = f"SELECT * FROM {table} ORDER BY id"
             assert visitor.execute(everything).fetchall() == plain.execute(everything).fetchall()
-        assert not visitor.execute("SELECT key FROM _raftsqlite_meta WHERE key GLOB '[rk][oe][wy]s *'").fetchall()
-
-
-def test_a_segment_finds_exactly_its_keys():
-    keys = {Random(n).getrandbits(56) + 1: n % 15 + 1 for n in range(300)} | {row_locks.WHOLE: 3, 2**56: 15}
-    segment = row_locks.Segment.of(keys)
-    assert segment.decoded() == keys == {key: segment.mode_of(key) for key in keys}
-    assert not any(segment.mode_of(key + 1) for key in keys)
+        assert not ask_manager(node.backend(), held_locks)

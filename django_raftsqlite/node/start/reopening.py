@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable
 from math import inf
 
-from ..common.clock import monotonic
-from ..common.shortages import outlives_shortages, start_thread
-from .api import NodeConfig
-from .apply.reserve import has_space_to_continue
+from ...common.clock import monotonic
+from ...common.shortages import outlives_shortages, start_thread
+from ..api import NodeConfig
+from ..apply.reserve import has_space_to_continue
 
 logger = logging.getLogger("django_raftsqlite.node")
 

@@ -1,4 +1,4 @@
-"""The moment at which a busy transaction lets waiting writers pass."""
+"""The moments at which a long transaction takes the write lease, and lets waiting writers pass."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ DOUBLED_WORK_SECONDS = 0.8
 """Up to this time, it works twice as long as that, so that cheap pauses take a smaller share of its time."""
 QUIET_SECONDS = 0.02
 """The time without a log entry after which the writers who have passed seem to be done."""
+OVERHEAD_SHARE = 0.2
+"""The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
+_COUNTED_REQUEST_SECONDS = 0.02  # A longer request has waited for a row.
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
 _ABRIDGED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
 
@@ -24,14 +27,32 @@ _ABRIDGED_FACTOR = 3  # A large statement takes about so many times as long if i
 class Pace:
     """The times by which a busy transaction spends most of its time on new work, and still lets others pass.
 
-    The thread that holds the Connection's lock owns the object.
+    The thread that runs the transaction owns the object.
     """
 
     def __init__(self) -> None:
         self._awaited_since = inf
         self._works_since = monotonic()
         self._cost = 0.0
-        self._pause: float | None = None  # set from a pause until the return
+        self._pause: float | None = 0.0  # set from a pause until the return
+        self._overhead = 0.0  # on views, beyond its share
+        self._counted = monotonic()
+        self._was_busy = False
+
+    @property
+    def wants_lease(self) -> bool:
+        """Whether the transaction would be much quicker with the write lease."""
+        return self._was_busy or self._overhead > WAIT_SECONDS
+
+    def asked(self, seconds: float) -> None:
+        """Record how long a statement on a view took to get its locks."""
+        self.replayed_on_view(min(seconds, _COUNTED_REQUEST_SECONDS))
+
+    def replayed_on_view(self, seconds: float) -> None:
+        """Record how long it took to replay the write set on a view."""
+        before, self._counted = self._counted, monotonic()
+        allowed = OVERHEAD_SHARE * (self._counted - before)
+        self._overhead = max(max(self._overhead - allowed, -WAIT_SECONDS) + seconds, 0.0)
 
     @property
     def is_awaited(self) -> bool:
@@ -57,12 +78,13 @@ class Pace:
         """Record a large statement that a pause would have to run again."""
         self._cost = max(self._cost, _ABRIDGED_FACTOR * seconds)
 
-    def paused(self, seconds: float) -> None:
+    def paused(self, seconds: float, *, is_busy: bool) -> None:
         """Record how long it took to step aside."""
         self._pause, self._awaited_since = min(seconds, _COUNTED_PAUSE_SECONDS), inf
+        self._was_busy, self._overhead = is_busy or self._cost > WAIT_SECONDS, 0.0
 
     def rebased(self, seconds: float) -> None:
-        """Record how long it took to run the script again."""
+        """Record how long it took to replay the write set on scratch."""
         if self._pause is not None:
             self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.dbapi.settling import merging, parts
-from django_raftsqlite.exceptions import InternalError
+from django_raftsqlite.dbapi.locking import merging, write_set
+from django_raftsqlite.dbapi.read_committed import ReadCommittedTransaction
+from django_raftsqlite.exceptions import DatabaseError
 from django_raftsqlite.sqlite.entry import pack
 from django_raftsqlite.sqlite.trial import pinned_rows
 
-from .test_long_jobs import commits, paused, site
+from .test_long_jobs import begin, commits, paused, site
 from .test_read_committed import FIRST, SECOND
 
 __all__ = ["commits", "site"]
@@ -25,29 +26,30 @@ SPOILED = {
 
 def assert_refused(site, job, *statements):
     before = site.rows("SELECT * FROM item")
-    with pytest.raises(InternalError, match=r"writes to item .* please report it"):
+    with pytest.raises(DatabaseError, match=r"please report it|it found other rows"):
         for sql in (*statements, "COMMIT"):
             job.execute(sql)
     job.rollback()
     assert site.rows("SELECT * FROM item") == before
 
 
-@pytest.mark.parametrize("updates", [2, 20], ids=["small", "frozen"])
+@pytest.mark.parametrize("updates", [2, 20], ids=["small", "large"])
 @pytest.mark.parametrize("how", SPOILED)
 def test_a_job_whose_writes_were_merged_wrongly_commits_nothing(site, monkeypatch, how, updates):
-    monkeypatch.setattr(parts, "merged", lambda writes: merging.merged(SPOILED[how](writes)))
+    monkeypatch.setattr(write_set, "merged", lambda writes: merging.merged(SPOILED[how]([*writes])))
     assert_refused(site, paused(site, *[FIRST] * updates, DELETE))
 
 
 def test_a_wrong_row_is_noticed_even_if_only_a_rollback_to_would_show_it(site, monkeypatch):
-    monkeypatch.setattr(parts, "merged", lambda writes: merging.merged(writes[::-1]))
+    monkeypatch.setattr(write_set, "merged", lambda writes: merging.merged([*writes][::-1]))
     assert_refused(site, paused(site, FIRST, FIRST, "SAVEPOINT a", FIRST), "ROLLBACK TO a")
 
 
 @pytest.mark.parametrize("values", [[2, 5], [3, 1], [2, 1, 3, 1]], ids=["value", "row", "one more row"])
 def test_a_job_whose_write_was_pinned_wrongly_commits_nothing(site, monkeypatch, values):
     monkeypatch.setattr(pinned_rows, "_values", lambda *_: values)
-    assert_refused(site, paused(site, SECOND))
+    monkeypatch.setattr(ReadCommittedTransaction, "_needs_lease", lambda _: False)
+    assert_refused(site, begin(site), SECOND)
 
 
 @pytest.mark.parametrize("index", ["(slug) WHERE NOT deleted", "(lower(slug))", "(shout)"])
@@ -77,7 +79,7 @@ def test_a_loop_that_writes_to_several_tables_is_committed_as_one_statement_for_
 
 @pytest.mark.parametrize("counted", [1, 50, 500])
 @pytest.mark.parametrize(("key", "search"), [("id", "(rowid=?)"), ("code", "(code=?)"), ("id, code", "AND code=?)")])
-def test_settled_writes_find_their_rows_by_key_whatever_the_statistics_say(site, commits, counted, key, search):
+def test_pinned_writes_find_their_rows_by_key_whatever_the_statistics_say(site, commits, counted, key, search):
     fill = "INSERT OR IGNORE INTO grown SELECT value, value, 0, value FROM json_each('{}')".format
     site.rows(f"CREATE TABLE grown (id INTEGER, code TEXT, n, rank UNIQUE, PRIMARY KEY ({key}))")
     site.plain.executescript(f"{fill([*range(counted)])}; ANALYZE; {fill([*range(600)])}")

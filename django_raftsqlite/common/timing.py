@@ -1,0 +1,17 @@
+"""The timers that depend on each other. ``tests/unit/test_timing.py`` checks their relations."""
+
+SURVIVED_STALL_SECONDS = 3.0
+"""The longest stall of its process or node through which a transaction keeps its row locks."""
+ROW_LOCK_RENEW_SECONDS = 0.5
+"""The time between two renewals of a process's row locks."""
+ROW_LOCK_EXPIRY_SECONDS = 3.75
+"""The time without a renewal after which the lock manager revokes row locks, or drops a hint."""
+LOCKING_GRACE_SECONDS = 3.5
+"""The time that a transaction with unreported row locks gets to yield the write lock."""
+
+OUTLIVES_HOST_SECONDS = 0.5
+"""The age from which row locks outlive the process that hosts their node."""
+HINT_AGE_SECONDS = 0.25
+"""The age from which the leader tells the followers about a transaction's row locks."""
+HINT_INTERVAL_SECONDS = 0.1
+"""The shortest time between two such hints."""

@@ -1,0 +1,489 @@
+"""The row locks of one transaction, and its requests to the lock manager."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import count
+from math import inf
+from typing import Any, TypeVar
+
+from ...common.clock import monotonic
+from ...common.interruptions import raise_if_interruption
+from ...common.shortages import log_shortage
+from ...exceptions import Error, LeaseTimeout, TransactionConflict
+from ...node.api import Ended, Node, WriteSession
+from ...node.lock_messages import (
+    EXPIRED,
+    ID_LENGTH,
+    MAX_LOCKS,
+    Access,
+    Action,
+    Ids,
+    LockAnswer,
+    LockCall,
+    Owner,
+    Reply,
+)
+from ...sqlite import lock_modes
+from ...sqlite.entry import RowLock
+from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE
+from ..freshness import expire_barriers
+from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_turn
+
+logger = logging.getLogger("django_raftsqlite.statements")
+
+CALL_SECONDS = 2.0
+"""The longest wait in one call to the host, whose thread would otherwise outlive a process that has ended."""
+SHORT_WAIT_SECONDS = 0.02
+"""The time for which a waiter may keep its private view."""
+RELEASE_SECONDS = 0.5
+"""The longest time that a ROLLBACK waits for the release of its row locks."""
+
+_Key = tuple[str, int]
+_FREE = LockAnswer(Reply.GRANTED)
+T = TypeVar("T")
+
+
+class RowLocked(Exception):
+    """Some ``locks`` cannot be granted at once, because the transaction described by ``by`` has one of them."""
+
+    def __init__(self, locks: Sequence[RowLock], by: str) -> None:
+        super().__init__(f"a row is locked by {by}")
+        self.locks, self.by = locks, by
+
+
+def rolled_back(why: str) -> TransactionConflict:
+    """Return the error for a transaction that cannot go on."""
+    return TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
+
+
+def still_locked(holder: str) -> LeaseTimeout:
+    """Return the error for a row lock that was not granted in time."""
+    return LeaseTimeout(
+        f"database is locked: timed out waiting for a row that is locked by {holder}; "
+        "`manage.py raft transactions` shows who waits for whom"
+    )
+
+
+class RowLocks:
+    """The locks that one transaction holds. The class implements :class:`~...node.api.LockOwner`.
+
+    While the transaction has the write lease, nobody else gets a lock. It then takes free rows without asking, and
+    those locks are *unreported* until :meth:`flush`. It never waits then, but gets RowLocked.
+
+    The transaction's thread owns the object. The thread that renews the locks calls only the protocol's methods.
+    The mutex guards what a report reads, so that no grant of an earlier leader is added behind a report.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        transaction: str,
+        deadline: Deadline,
+        describe: Callable[[str], Owner],
+        on_loss: Callable[[], object],
+    ) -> None:
+        self.name = _owner_name(transaction)
+        self.lost: LockAnswer | None = None
+        self.waited = 0.0  # the seconds spent in calls to the lock manager
+        self.flushed_floor = 0  # the highest floor of a lock that was unreported
+        self.statement_mark = 0  # the length of the journal before the current statement
+        self.contended: Sequence[str] = ()  # under the lease: the tables in which others have locks
+        self._node = node
+        self._deadline = deadline
+        self._describe = describe
+        self._on_loss = on_loss
+        self._mutex = threading.Lock()
+        self._numbers = count(1)
+        self._held: dict[_Key, int] = {}
+        self._granted: dict[_Key, int] = {}  # those modes as the lock manager knows them
+        self._unreported: list[_Key] = []
+        self._journal: list[tuple[_Key, int]] = []  # each change of a mode, with the mode before
+        self._reduced: list[RowLock] = []  # for the next request
+        self._rows: Counter[str] = Counter()
+        self._next_ids: dict[str, int] = {}
+        self._term = self._granted_at = 0  # of the last grant
+        self._reporting = self._reported = 0  # the terms of the last report that has begun, and has ended
+        self._has_asked = self._is_renewed = self._is_committing = False
+        self._lease = b""
+        self._listed = _FREE
+        self._others: set[_Key] = set()
+
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
+    @property
+    def are_granted(self) -> bool:
+        """Whether the lock manager has granted any of the locks."""
+        return bool(self._granted)
+
+    def check(self) -> None:
+        """Raise TransactionConflict or Ended if the locks are lost."""
+        if (lost := self.lost) is not None:
+            raise Ended(lost.text) if lost.reply is Reply.ENDED else rolled_back(lost.text)
+
+    # ---- taking locks
+
+    def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
+        """Return those locks that are not held. Above the limit of rows, their table is locked instead."""
+        held, found = self._held, []
+        for lock in () if EVERYTHING[:2] in held else dict.fromkeys(locks):
+            table, key, mode = lock
+            has = held.get((table, key), 0) | held.get((table, WHOLE), 0)
+            if mode & ~(has | UNIQUE_VALUE) and not (has & LOCKED and mode in {PROBE, SHARED}):
+                found.append(lock)
+        if len(held) + len(found) <= lock_modes.MAX_ROWS:
+            return found
+        rows = self._rows + Counter(lock.table for lock in found if _is_row(lock.mode) and lock[:2] not in held)
+        escalated = (
+            RowLock(table, WHOLE, LOCKED | CHANGED | mode & KEY)
+            if mode & LOCKED and rows[table] > lock_modes.MAX_ROWS
+            else RowLock(table, key, mode)
+            for table, key, mode in found
+        )
+        return list(dict.fromkeys(escalated))
+
+    def acquire(
+        self,
+        locks: Iterable[RowLock],
+        action: Action = Action.WAIT,
+        ids: Sequence[Ids] = (),
+        on_wait: Callable[[], object] | None = None,
+    ) -> LockAnswer:
+        """Take some locks in their order, and then some ``ids``. ``on_wait`` is called before a long wait.
+
+        Raises RowLocked, LeaseTimeout, TransactionConflict, Ended, Unavailable and HostLost.
+        """
+        asked = wanted = self.missing(locks)
+        if self._lease:
+            asked, action = list(filter(self.may_be_held, wanted)) if self._others else [], Action.NOWAIT
+        answer, floor = _FREE, 0
+        for piece, is_last in _pieces(asked) if asked or ids else ():
+            answer = self._call(action, piece, on_wait, ids=ids if is_last else ())
+            if answer.reply is Reply.LOCKED:
+                raise RowLocked(wanted, answer.text)
+            floor = max(floor, answer.floor)
+        if self._lease:
+            self._unreported += self._hold(wanted)
+        return answer if floor == answer.floor else answer._replace(floor=floor)
+
+    def acquire_free(
+        self, groups: Sequence[Sequence[RowLock]], limit: int, applied: int
+    ) -> tuple[list[RowLock | None], int]:
+        """Take the first ``limit`` free groups of locks. A row that was written after ``applied`` is not free.
+
+        Return the obstacle of each group that was examined, or None if it was taken, and the floor of those.
+        """
+        first = self.missing(lock for group in groups[:limit] for lock in group)
+        if not first or (self._lease and not any(map(self.may_be_held, first))):
+            return [None] * len(groups[:limit]), self.acquire(first).floor
+        obstacles: list[RowLock | None] = []
+        floor = 0
+        for piece, _ in _pieces(groups):
+            if left := limit - obstacles.count(None):
+                locks, sizes = [lock for group in piece for lock in group], [*map(len, piece)]
+                answer = self._call(Action.SKIP, locks, groups=sizes, limit=left, applied=applied)
+                obstacles += (obstacle for _, obstacle in _examined(locks, sizes, left, answer))
+                floor = max(floor, answer.floor)
+        return obstacles, floor
+
+    def _hold(self, locks: Iterable[RowLock]) -> list[_Key]:
+        keys = []
+        for table, number, mode in locks:
+            before = self._held.get(key := (table, number), 0)
+            if mode != PROBE:
+                self._journal.append((key, before))
+                self._held[key] = before | mode
+                self._rows[table] += not before and _is_row(mode)
+                keys.append(key)
+        return keys
+
+    # ---- freeing locks
+
+    def begin_statement(self) -> int:
+        """Set :attr:`statement_mark` to the present, and return it."""
+        self.statement_mark = len(self._journal)
+        return self.statement_mark
+
+    def reduce(self, mark: int, needed: Iterable[RowLock] = ()) -> None:
+        """Give up the locks that were taken since ``mark``, unless they are ``needed``. The next request says so."""
+        kept = {key for lock in needed if lock.mode != PROBE for key in (lock[:2], (lock.table, WHOLE))}
+        with self._mutex:
+            changes = self._journal[mark:]
+            self._journal[mark:] = [change for change in changes if change[0] in kept]
+            for key, mode in reversed(changes):
+                if key not in kept and key in self._held:
+                    self._rows[key[0]] -= not mode and _is_row(self._held[key])
+                    _set(self._held, key, mode & self._held[key])
+                    if self._granted.get(key, 0) & ~mode:
+                        _set(self._granted, key, self._granted[key] & mode)
+                        self._reduced.append(RowLock(*key, mode))
+
+    def send_reductions(self) -> None:
+        """Tell the lock manager now which locks were given up."""
+        while self._reduced:
+            self._call(Action.WAIT, ())
+
+    def release(self) -> None:
+        """Release all locks, and wait a moment for that. Never raises."""
+        self._node.renewals.forget(self.name)
+        if self._has_asked:
+            with suppress(Error):  # the locks then expire
+                call = LockCall(self.describe(), Action.RELEASE, number=next(self._numbers))
+                self._node.lock_rows(call, 0.0, timeout=RELEASE_SECONDS)
+            self._has_asked = False
+        self._describe, self._on_loss = Owner, tuple  # so that the transaction is freed without the garbage collector
+
+    # ---- the write lease
+
+    def begin_lease(self, session: WriteSession, *, is_new: bool) -> None:
+        """Learn which rows the others have, for a session that has just begun."""
+        self._lease, self.flushed_floor = session.claim, 0
+        self._listed = self._call(Action.LIST, (), is_new=is_new) if session.meets_locks or self._granted else _FREE
+        self._others = {lock[:2] for lock in self._listed.locks}
+        self.contended = sorted({table for table, _ in self._others})
+
+    def may_be_held(self, lock: RowLock) -> bool:
+        """Return whether another transaction had or awaited a lock when the session began."""
+        others = self._others
+        if lock.key == WHOLE and lock.table in self.contended:
+            return True
+        return lock[:2] in others or (lock.table, WHOLE) in others or EVERYTHING[:2] in others
+
+    def flush(self) -> None:
+        """Ask for the unreported locks. Raises like :meth:`acquire`."""
+        keys = (key for key in dict.fromkeys(self._unreported) if self._held.get(key) != self._granted.get(key))
+        if locks := [RowLock(*key, self._held[key]) for key in keys]:
+            for piece, _ in _pieces(locks):
+                if (answer := self._call(Action.NOWAIT, piece, is_held=True)).reply is Reply.LOCKED:
+                    raise RowLocked(piece, answer.text)
+                self.flushed_floor = max(self.flushed_floor, answer.floor)
+        self._unreported = []
+
+    def report_ids(self, highest: Mapping[str, int]) -> None:
+        """Keep the lock manager from giving out the ids that the transaction has used under the lease."""
+        if highest:
+            self._call(Action.WAIT, (), ids=[Ids(table, last + 1, 0) for table, last in highest.items()])
+
+    def drop_unreported(self, *, only_tables: bool = False) -> None:
+        """Forget the unreported locks, or only those on whole tables."""
+        for key in self._unreported:
+            if key[1] == WHOLE or not only_tables:
+                _set(self._held, key, self._granted.get(key, 0))
+        self._unreported = self._unreported if only_tables else []
+
+    def end_lease(self) -> None:
+        """Note that the session has ended."""
+        self._lease, self._listed, self._others, self.contended = b"", _FREE, set(), ()
+
+    # ---- COMMIT
+
+    def access(self, parents: Sequence[RowLock] = (), *, releases: bool = True) -> Access:
+        """Return what a write must tell the lock manager. Without the lease, it needs the ``parents`` of its rows."""
+        number = next(self._numbers) if releases and self._granted else 0
+        self._is_committing = self._is_committing or bool(number)
+        if self._lease:
+            return Access((EVERYTHING,), self.name, number, self._listed.term, self._listed.others)
+        return Access(self.missing(parents), self.name, number)
+
+    def confirm(self) -> LockAnswer:
+        """Make sure that the locks are still held, as after a refused COMMIT. Raises like :meth:`acquire`."""
+        return self._call(Action.WAIT, ())
+
+    def committed(self) -> None:
+        """Note that a COMMIT has released the locks, unless they were reported to another leader meanwhile."""
+        with self._mutex:
+            self._has_asked = self._has_asked and (not self._granted or self._reporting > self._term)
+            self._granted = {}
+
+    # ---- requests
+
+    def _call(
+        self,
+        action: Action,
+        locks: Sequence[RowLock],
+        on_wait: Callable[[], object] | None = None,
+        *,
+        is_held: bool = False,
+        **fields: Any,
+    ) -> LockAnswer:
+        """Send a request until its final answer, and record what that grants."""
+        self.check()
+        if action is not Action.LIST:
+            self._start_renewals()
+        if locks and len(self._reduced) > MAX_LOCKS:
+            self.send_reductions()  # a later one would take a lock away that this request gets
+        reduced, self._reduced = self._reduced[:MAX_LOCKS], self._reduced[MAX_LOCKS:]
+        fields |= {"number": next(self._numbers), "term": self._term if self._granted else 0, "lease": self._lease}
+        fields.setdefault("is_new", not self._held and action is not Action.DRAIN)
+        call, began = LockCall(self.describe(), action, locks, reduced, **fields), monotonic()
+        try:
+            for answer in self._answers(call, on_wait):
+                if answer.reply is Reply.UNKNOWN:
+                    self._report(answer.term)
+                elif answer.reply is Reply.LOCKED or self._accept(call, answer, is_held=is_held):
+                    break
+        finally:
+            self.waited += (seconds := monotonic() - began)
+        if seconds > SHORT_WAIT_SECONDS:
+            expire_barriers()
+        return answer
+
+    def _start_renewals(self) -> None:
+        self._has_asked = True
+        if not self._is_renewed:
+            try:
+                self._node.renewals.add(self.name, self)
+                self._is_renewed = True
+            except RuntimeError as error:  # each request renews the locks too, and tries again
+                raise_if_interruption(error)
+                log_shortage("a row lock", error)
+
+    def _answers(self, call: LockCall, on_wait: Callable[[], object] | None) -> Iterator[LockAnswer]:
+        """Send a request again and again. Wait while the lock manager says so, and yield its other answers."""
+        deadline, limits, deferred_until = self._deadline, self._deadline.limits, inf
+        patience = SHORT_WAIT_SECONDS if on_wait else min(CALL_SECONDS, limits.cluster)
+
+        def ask(seconds: float) -> LockAnswer:
+            return self._node.lock_rows(call, patience, timeout=max(seconds, RETRY_SECONDS))
+
+        while True:
+            turn_ends, rows_end = deadline.for_turn(), deadline.for_rows()
+            if call.action in {Action.NOWAIT, Action.SKIP} and not self._unreported:
+                turn_ends = monotonic() + limits.cluster
+            answer = wait_for_turn(ask, limits, turn_ends)
+            if self._loses_only_its_place(answer):
+                self._node.renewals.forget(self.name)
+                self.name, self._is_renewed = _owner_name(self.name), False
+                self._start_renewals()
+                call = call._replace(owner=self.describe())
+                continue
+            if answer.reply in {Reply.LOST, Reply.ENDED}:
+                self.lost = answer
+            self.check()
+            if answer.reply < Reply.WAITING:
+                yield answer
+            elif on_wait is not None:
+                on_wait()
+            if answer.reply is Reply.OUTLASTED:
+                warn_of_migration(answer.text)
+            waits_for_row = answer.reply in {Reply.WAITING, Reply.OUTLASTED}
+            deferred_until = inf if waits_for_row else min(deferred_until, turn_ends)
+            if (left := (rows_end if waits_for_row else deferred_until) - monotonic()) <= 0:
+                raise still_locked(answer.text) if waits_for_row else _deferred(call, answer)
+            patience = min(CALL_SECONDS, left)
+            if not answer.term:  # the grant was void, and the next leader may be unknown yet
+                time.sleep(RETRY_SECONDS)
+
+    def _loses_only_its_place(self, answer: LockAnswer) -> bool:
+        """Return whether an owner has expired before it got any lock. The transaction then goes on with another."""
+        return answer.text == EXPIRED and not self._held
+
+    def _accept(self, call: LockCall, answer: LockAnswer, *, is_held: bool) -> bool:
+        locks = list(call.locks)
+        if call.action is Action.SKIP:
+            examined = _examined(locks, call.groups, call.limit, answer)
+            locks = [lock for group, obstacle in examined if obstacle is None for lock in group]
+        with self._mutex:
+            if answer.term < max(self._reporting, self._term):
+                return False
+            for table, lowest, size in call.ids:
+                first = answer.first_id if size else lowest
+                self._next_ids[table] = first + size
+                locks += [RowLock(table, key, LOCKED | CHANGED) for key in range(first, first + size)]
+            if not is_held:
+                self._hold(locks)
+            for table, key, mode in locks:
+                if mode != PROBE:
+                    self._granted[table, key] = self._granted.get((table, key), 0) | mode
+            self._term, self._granted_at, self._is_committing = answer.term, answer.last_index, False
+            return True
+
+    # ---- the thread that renews the locks
+
+    def describe(self) -> Owner:
+        """Describe the transaction."""
+        return self._describe(self.name)
+
+    def lose(self, answer: LockAnswer) -> None:
+        """Note that the locks are lost, and interrupt the running statement."""
+        if not self._loses_only_its_place(answer):
+            self.lost = answer
+            self._on_loss()
+
+    def report(self, term: int) -> None:
+        """Report the locks to the leader of ``term``, unless it knows them. Raises OperationalError."""
+        if term > max(self._term, self._reported):
+            self._report(term)
+
+    def _report(self, term: int) -> None:
+        with self._mutex:
+            if not self._granted:
+                return
+            self._reporting = max(self._reporting, term)
+            locks = [RowLock(*key, mode) for key, mode in self._granted.items()]
+            ids = [Ids(table, first, 0) for table, first in self._next_ids.items()]
+            call = LockCall(self.describe(), Action.REPORT, ids=ids, term=self._term, granted_at=self._granted_at)
+        for piece, is_last in _pieces(locks):
+            action = Action.CONFIRM if is_last else Action.REPORT
+            call = call._replace(action=action, locks=piece, number=next(self._numbers), leader=term)
+            answer = self._node.lock_rows(call, 0.0, timeout=self._node.config.timeout)
+            if answer.reply is not Reply.GRANTED:
+                self.lost = self.lost if answer.reply is Reply.UNKNOWN else answer
+                return
+        with self._mutex:
+            self._reported = max(self._reported, term)
+            if not self._is_committing:  # A copy of the COMMIT may free the locks, even if the first was refused.
+                self._term = max(self._term, term)
+
+
+def warn_of_migration(holder: str) -> None:
+    """Log that a wait for all row locks takes long."""
+    logger.warning(
+        "a migration or immediate transaction waits for %s, and lets other writers pass meanwhile; "
+        "`manage.py raft transactions` lists all, and `manage.py raft end` ends one",
+        holder,
+    )
+
+
+def _owner_name(transaction: str) -> str:
+    return transaction[:ID_LENGTH] + secrets.token_bytes(6).hex()
+
+
+def _deferred(call: LockCall, answer: LockAnswer) -> LeaseTimeout:
+    why = f"the write lease is held by {answer.text}" if answer.text else "the leader has not granted row locks yet"
+    return LeaseTimeout(f"database is locked{' (NOWAIT)' * (call.action is Action.NOWAIT)}: {why}")
+
+
+def _examined(
+    locks: Sequence[RowLock], sizes: Sequence[int], limit: int, answer: LockAnswer
+) -> Iterator[tuple[Sequence[RowLock], RowLock | None]]:
+    """Yield each group that the lock manager has examined for SKIP, with its obstacle."""
+    obstacles, start = {lock[:2]: lock for lock in answer.locks}, 0
+    for size in sizes[: limit + len(answer.locks)]:
+        group, start = locks[start : start + size], start + size
+        found = (obstacles.get(lock[:2]) or obstacles.get((lock.table, WHOLE)) for lock in group)
+        yield group, next(filter(None, found), None)
+
+
+def _pieces(items: Sequence[T]) -> Iterator[tuple[Sequence[T], bool]]:
+    """Yield at least one piece that fits into a message, each with whether it is the last."""
+    for start in range(0, len(items) or 1, MAX_LOCKS):
+        yield items[start : start + MAX_LOCKS], start + MAX_LOCKS >= len(items)
+
+
+def _is_row(mode: int) -> bool:
+    return mode & (LOCKED | UNIQUE_VALUE) == LOCKED
+
+
+def _set(modes: dict[_Key, int], key: _Key, mode: int) -> None:
+    if mode:
+        modes[key] = mode
+    else:
+        modes.pop(key, None)

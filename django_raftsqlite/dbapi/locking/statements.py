@@ -1,0 +1,147 @@
+"""A statement's dry runs, until it holds the locks of its rows and has seen their last changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import compress, islice
+
+from ...exceptions import LeaseTimeout
+from ...node.lock_messages import Action, Ids
+from ...sqlite.entry import Candidates, Footprint, NewIds, Result, Row, RowLock, Statement
+from ...sqlite.errors import StatementError
+from ...sqlite.lock_modes import PROBE, WHOLE
+from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
+from ...sqlite.text import traits
+from ...sqlite.trial.locking import skipping
+from .owner import RowLocked, RowLocks
+
+SPARE_ROWS = 16
+"""The further rows that SKIP LOCKED offers to the lock manager at first, and the factor by which they grow."""
+PROBED_RUNS = 4
+"""The runs after which a collision stands, although the row is written again and again."""
+NEWEST = 2**62
+"""The log index of a transaction whose base makes sure that it has seen everything."""
+
+
+class LockingStatement:
+    """One statement, with the ``outcome`` of its last dry run and the locks that were ``needed`` for that.
+
+    ``ids`` are those that the lock manager has given to the statement, in its ``term``.
+    """
+
+    outcome: Result | StatementError
+
+    def __init__(self, statement: Statement, locks: RowLocks, *, nowait: bool = False, frees: bool = True) -> None:
+        self.statement = statement
+        self.needed: Sequence[RowLock] = ()
+        self.ids: Ids | None = None
+        self.term = 0
+        self._locks = locks
+        self._action = Action.NOWAIT if nowait else Action.WAIT
+        self._frees = frees  # whether the rows of earlier runs are freed if they no longer match
+        self._runs = 0
+        self._skips = FOR_UPDATE_SKIP_LOCKED in statement.sql and traits(statement.sql).verb == "SELECT"
+        self._skipped: dict[tuple[str, Row], None] = {}
+        self._spare = SPARE_ROWS
+
+    def run(self, execute: Callable[[Statement], Result]) -> None:
+        """Do a dry run."""
+        self._runs += 1
+        statement = self.statement
+        try:
+            skips = self._skips and statement.expect is None
+            self.outcome = execute(skipping(statement, self._skipped, self._spare) if skips else statement)
+            self.needed = self.outcome.footprint.locks if self.outcome.footprint else ()
+        except StatementError as error:
+            self.outcome, self.needed = error, error.locks
+        if self._runs > PROBED_RUNS:
+            self.needed = [lock for lock in self.needed if lock.mode != PROBE]
+
+    @property
+    def footprint(self) -> Footprint | None:
+        """The footprint of the last run."""
+        return self.outcome.footprint if isinstance(self.outcome, Result) else None
+
+    def provisional_ids(self) -> NewIds | None:
+        """Return the ids that the last run took from a counter, unless the lock manager has given them."""
+        used, given = self.outcome.new_ids if isinstance(self.outcome, Result) else None, self.ids
+        if used is None or not used.reservable or not any(_is_among(lock, used) for lock in self.needed):
+            return None
+        return None if given and given.first <= used.first and used.last < given.first + given.size else used
+
+    def lock(self, applied: int) -> bool:
+        """Take the locks of a run that saw the log up to ``applied``. Return False if it must be repeated."""
+        footprint = self.footprint
+        if footprint is not None and footprint.candidates is not None:
+            return self._choose(footprint, footprint.candidates, applied)
+        try:
+            return not self.needed or self.wait_for(self.needed) <= applied
+        except RowLocked as blocked:
+            if used := self.provisional_ids():  # others may get these ids during the wait
+                kept = (lock for lock in blocked.locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
+                blocked.locks = [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
+            raise
+
+    def wait_for(self, locks: Sequence[RowLock]) -> int:
+        """Take some locks of the last run, and return their floor."""
+        self._free_unmatched()
+        answer = self._locks.acquire(locks, self._action)
+        # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
+        self._frees = self._frees and not answer.is_crowded
+        return answer.floor
+
+    def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:
+        """Do as :meth:`lock` does, but get new ids in place of those that the run has ``used``."""
+        self._free_unmatched()
+        wanted = Ids(used.table, used.first, used.last - used.first + 1)
+        locks = [lock for lock in self.needed if not _is_among(lock, used)]
+        answer = self._locks.acquire(locks, self._action, [wanted], on_wait)
+        self.ids, self.term = wanted._replace(first=answer.first_id), answer.term
+        self.needed = [lock for lock in self.needed if lock.mode != PROBE]
+        return answer.floor <= applied
+
+    def _choose(self, footprint: Footprint, candidates: Candidates, applied: int) -> bool:
+        """Lock the first free rows for SKIP LOCKED, and leave only those in the outcome."""
+        names, offset, limit = candidates
+        locks = iter(footprint.locks)
+        groups = [list(islice(locks, len(each))) for each in names]
+        wanted = len(groups) if limit is None else offset + limit
+        try:
+            obstacles, floor = self._locks.acquire_free(groups, wanted, applied)
+        except LeaseTimeout:  # while another transaction keeps the write lease, all rows count as locked
+            self._locks.confirm()
+            obstacles, floor = [], 0
+        free = [place for place, obstacle in enumerate(obstacles) if obstacle is None]
+        known = len(self._skipped)
+        for group, named, obstacle in zip(groups, names, obstacles, strict=False):
+            if obstacle is not None and obstacle.key != WHOLE:
+                alias, key = named[group.index(obstacle)]
+                self._skipped[alias, tuple(key)] = None
+        may_be_more = len(self._skipped) > known and (limit is None or len(groups) == wanted + self._spare)
+        if len(free) < wanted and may_be_more:
+            self._spare *= SPARE_ROWS
+            return False
+        result = self.outcome
+        assert isinstance(result, Result)
+        chosen = set(free[offset:])
+        is_kept = [place in chosen for place, group in enumerate(groups) for _ in group]
+        self.needed, rows = list(compress(footprint.locks, is_kept)), list(compress(footprint.rows, is_kept))
+        result.rows = [result.rows[place] for place in free[offset:]]
+        result.footprint = footprint._replace(locks=self.needed, rows=rows, candidates=None)
+        return floor <= applied
+
+    def _free_unmatched(self) -> None:
+        if self._frees and (self._runs > 1 or self._skips):
+            self._locks.reduce(self._locks.statement_mark, self.needed)
+
+    def finish(self) -> None:
+        """Free the locks that the last run does not need. A failed statement needs none."""
+        if isinstance(self.outcome, StatementError):
+            self._locks.reduce(self._locks.statement_mark)
+        else:
+            self._free_unmatched()
+        self._locks.send_reductions()
+
+
+def _is_among(lock: RowLock, ids: NewIds) -> bool:
+    return ids.first <= lock.key <= ids.last and lock.table == ids.table

@@ -1,0 +1,236 @@
+"""The messages between a transaction, its node and the leader's lock manager.
+
+Each ``decode`` takes the built-in types that came over a socket, and raises TypeError or ValueError for wrong ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from enum import IntEnum
+from typing import Any, Literal, NamedTuple, TypedDict
+
+from ..sqlite.entry import RowLock
+from ..sqlite.lock_modes import EVERYTHING
+
+MAX_LOCKS = 2000
+"""The most locks in one message. The lock manager runs on the thread that sends heartbeats."""
+ID_LENGTH = 8
+"""The length of a transaction's id, with which the name of its owner begins."""
+EXPIRED = "its row locks expired while its process was stalled or cut off"
+
+
+class Owner(NamedTuple):
+    """The transaction that owns some row locks. ``name`` is unique, and is never used again after their release.
+
+    ``thread_id`` is unique within the process. ``work`` measures what the transaction would lose in a deadlock.
+    """
+
+    name: str
+    process: int = 0
+    thread: str = ""
+    thread_id: int = 0
+    age: float = 0.0
+    work: int = 0
+    statement: str = ""
+    lineage: bytes = b""
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> Owner:
+        return cls._make(_typed(fields, [str, int, str, int, float, int, str, bytes]))
+
+
+class Action(IntEnum):
+    """What a request asks of the lock manager."""
+
+    WAIT = 0
+    """Grant the locks in their order, and then the ids."""
+    DRAIN = 1
+    """The same for a migration, which lets new transactions pass while old ones take long."""
+    NOWAIT = 2
+    """Grant all locks at once, or none."""
+    SKIP = 3
+    """Grant the first ``limit`` free groups of locks, and list the obstacles of the groups before them."""
+    LIST = 4
+    """List the locks of all other transactions, for the holder of the write lease."""
+    REPORT = 5
+    """Take over some locks that an earlier leader has granted."""
+    CONFIRM = 6
+    """Take over the last of those."""
+    RELEASE = 7
+    """Release all locks."""
+
+
+class Ids(NamedTuple):
+    """A request for ``size`` consecutive ids, from ``first`` on at least. With size 0, all lower ids are in use."""
+
+    table: str
+    first: int
+    size: int
+
+
+class LockCall(NamedTuple):
+    """A request to the lock manager. It has no further effect if it is sent again with the same ``number``.
+
+    - ``term`` is that of the leader that knows the owner's locks, or 0 if it has none.
+    - ``granted_at`` is the leader's last log index at the owner's last grant.
+    - ``reduced`` has the locks that get a weaker mode first. The mode 0 releases one.
+    - ``lease`` is the id under which the owner holds the write lease.
+    - ``groups`` has the number of locks in each group, for SKIP. Rows written after ``applied`` are skipped.
+    - ``leader`` is the term of the only leader that may accept a report, whose pieces belong together.
+    - ``is_new`` marks a transaction without locks, which queues behind those that wait for whole tables.
+    """
+
+    owner: Owner
+    action: Action
+    locks: Sequence[RowLock] = ()
+    reduced: Sequence[RowLock] = ()
+    ids: Sequence[Ids] = ()
+    groups: Sequence[int] = ()
+    number: int = 0
+    term: int = 0
+    granted_at: int = 0
+    lease: bytes = b""
+    limit: int = 0
+    applied: int = 0
+    leader: int = 0
+    is_new: bool = False
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> LockCall:
+        if isinstance(fields, LockCall):
+            return fields
+        owner, action, locks, reduced, ids, groups, *rest = fields
+        wanted = [Ids(*each) for each in _locks(ids)]
+        if any(not 0 <= each.size <= 100 * MAX_LOCKS or each.first + each.size > 2**63 for each in wanted):
+            raise ValueError("the ids are out of range")
+        lists = _locks(locks), _locks(reduced), wanted, _typed(groups, [int] * len(groups))
+        return cls(
+            Owner.decode(owner), Action(action), *lists, *_typed(rest, [int, int, int, bytes, int, int, int, bool])
+        )
+
+
+class Reply(IntEnum):
+    """How the lock manager answers. Another answer follows WAITING, OUTLASTED and DEFERRED."""
+
+    GRANTED = 0
+    LOCKED = 1
+    """Another transaction has a lock that NOWAIT asked for."""
+    UNKNOWN = 2
+    """The leader has changed, and the owner must report its locks first."""
+    LOST = 3
+    ENDED = 4
+    """An operator has ended the transaction."""
+    WAITING = 5
+    OUTLASTED = 6
+    """A migration goes on waiting, and lets others pass."""
+    DEFERRED = 7
+    """Another transaction has the write lease, or a new leader still awaits reports."""
+
+
+class LockAnswer(NamedTuple):
+    """The lock manager's answer to the request with this ``number``. ``text`` names a blocker or a reason.
+
+    - ``floor`` is the last log entry that may have written the granted rows. It is void outside of ``term``.
+    - ``last_index`` is the end of the leader's log.
+    - ``others`` counts the locks that other owners have got in this term.
+    - ``is_crowded`` means that many others wait for a granted lock, and ``is_idle`` that nobody has any lock.
+    """
+
+    reply: Reply
+    number: int = 0
+    term: int = 0
+    text: str = ""
+    floor: int = 0
+    last_index: int = 0
+    first_id: int = 0
+    others: int = 0
+    is_crowded: bool = False
+    is_idle: bool = False
+    locks: Sequence[RowLock] = ()
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> LockAnswer:
+        if isinstance(fields, LockAnswer):
+            return fields
+        reply, *rest, locks = fields
+        return cls._make(
+            [Reply(reply), *_typed(rest, [int, int, str, int, int, int, int, bool, bool]), _locks(locks)]
+        )
+
+
+class Access(NamedTuple):
+    """What a write needs of the lock manager at the moment when it enters the log.
+
+    No other transaction may have the ``locks``. The holder of the write lease instead names the LIST that it has
+    respected, by the answer's ``term`` and ``others``. A COMMIT has a ``number`` if its ``owner`` holds locks, and
+    then releases them.
+    """
+
+    locks: Sequence[RowLock] = (EVERYTHING,)
+    owner: str = ""
+    number: int = 0
+    term: int = 0
+    others: int = 0
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> Access:
+        if isinstance(fields, Access):
+            return fields
+        return cls(tuple(_locks(fields[0])), *_typed(fields[1:], [str, int, int, int]))
+
+
+ANY_TABLE = Access()
+"""The access of a write that says nothing about its rows."""
+
+
+class Wait(NamedTuple):
+    """An edge of the wait-for graph, between the ids of two transactions. Without a ``holder``, it is DEFERRED."""
+
+    waiter: str
+    holder: str
+    table: str
+    key: int
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> Wait:
+        return cls._make(_typed(fields, [str, str, str, int]))
+
+
+class RowsCall(TypedDict):
+    """A node's request to the leader."""
+
+    type: Literal["node.rows_call"]
+    call: LockCall
+
+
+class RowsAnswer(TypedDict):
+    """The leader's answer, or its notice that an owner has lost its locks."""
+
+    type: Literal["node.rows_answer"]
+    owner: str
+    answer: LockAnswer
+
+
+class RowsRenewal(TypedDict):
+    """A node's notice that some owners are alive, and that an operator has ended others."""
+
+    type: Literal["node.rows_renewal"]
+    owners: list[str]
+    ended: list[str]
+
+
+class RowsHint(TypedDict):
+    """The leader's older locks, encoded, which a follower keeps in case it is elected."""
+
+    type: Literal["node.rows_hint"]
+    hint: bytes
+
+
+def _typed(fields: Sequence[Any], types: list[type]) -> Sequence[Any]:
+    if [*map(type, fields)] != types:
+        raise TypeError("a field of a message about row locks has the wrong type")
+    return fields
+
+
+def _locks(locks: Iterable[Sequence[Any]]) -> list[RowLock]:
+    return [RowLock(table + "", key | 0, mode | 0) for table, key, mode in locks]  # the operators check the types

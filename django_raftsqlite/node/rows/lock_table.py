@@ -1,0 +1,209 @@
+"""The lock manager's record of who holds each row, and of the last log entry that may have written it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import reduce
+from itertools import islice
+from math import inf
+from operator import or_
+
+from ...sqlite.entry import RowLock
+from ...sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE, conflicts
+from ..lock_messages import ID_LENGTH, LockAnswer, LockCall, Owner
+
+INDEXED_KEYS = 1000
+"""The most keys of one holder in a table's index. The others are looked up in the holder, so a release is quick."""
+REMEMBERED_KEYS = 20_000
+"""The most keys of a table whose last entries are known. Forgetting them raises the table's floor."""
+
+
+@dataclass(slots=True, eq=False)
+class Holder:
+    """A transaction as the lock manager knows it. Times are on the manager's clock."""
+
+    owner: Owner
+    source: str  # the address of its node
+    renewed: float
+    began: float = inf  # when it got its first lock
+    held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
+    ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
+    grants: int = 0
+    granted_at: int = 0
+    is_confirmed: bool = True  # false while only some of its locks are reported
+    is_hint: bool = False
+    # Its latest request
+    number: int = 0
+    call: LockCall | None = None  # until the final answer
+    answer: LockAnswer | None = None
+    position: int = 0  # the number of the request's locks that are granted
+    wanted: RowLock | None = None  # the lock that another transaction keeps from it
+    active: float = 0.0  # when its request came, was granted, or began to wait
+    has_waited: bool = False
+    place: int = 0  # in the order in which the waits began
+
+    def __str__(self) -> str:
+        owner = self.owner
+        return f"transaction {self.id} (node {self.source}, process {owner.process}: {owner.statement})"
+
+    @property
+    def id(self) -> str:
+        """The transaction's id, as operators see it."""
+        return self.owner.name[:ID_LENGTH]
+
+    def mode_of(self, table: str, key: int) -> int:
+        """Return the mode in which a key is held, by itself or with its table."""
+        keys = self.held.get(table)
+        return keys.get(key, 0) | keys.get(WHOLE, 0) if keys else 0
+
+
+@dataclass(slots=True)
+class _Table:
+    modes: dict[Holder, int] = field(default_factory=dict)  # the bits of all locks of each holder
+    index: dict[int, tuple[Holder, ...]] = field(default_factory=dict)
+    unindexed: dict[Holder, None] = field(default_factory=dict)
+    # The last entry by key, or 0 if the holder rolled back. That of the last reference to a row is under -key - 1.
+    entries: dict[int, int] = field(default_factory=dict)
+    newest: int = 0
+    has_forgotten: bool = False
+
+
+class LockTable:
+    """The held locks of one leader's term, which began at the log index ``first``. Owned by the loop thread.
+
+    A lock's *floor* is the last log entry that may have written its row, or referred to it. Whoever gets the lock
+    must see that entry. ``grants`` counts the locks that were added.
+    """
+
+    def __init__(self, first: int) -> None:
+        self._first = first
+        self._tables: dict[str, _Table] = {}
+        self._everything = self._table("")
+        self.holders: dict[Holder, None] = {}
+        self.grants = 0
+
+    def _table(self, name: str) -> _Table:
+        return self._tables.get(name) or self._tables.setdefault(name, _Table())
+
+    def blockers(self, lock: RowLock, asker: Holder | None) -> list[Holder]:
+        """Return the others whose locks exclude a request."""
+        name, key, excluded = lock.table, lock.key, conflicts(lock.mode)
+        if not name:
+            found = list(self.holders)
+        elif (table := self._tables.get(name)) is None:
+            found = []
+        elif key == WHOLE:
+            found = [holder for holder, modes in table.modes.items() if modes & excluded]
+        else:
+            found = [
+                each for each in (*table.index.get(key, ()), *table.unindexed) if each.mode_of(name, key) & excluded
+            ]
+        found += self._everything.modes
+        return [each for each in found if each is not asker] if found else found
+
+    def add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
+        """Give a lock to a holder, in addition to the mode that it has."""
+        name, key, mode = lock
+        table, keys = self._table(name), holder.held.setdefault(name, {})
+        if key == WHOLE or len(keys) >= INDEXED_KEYS:
+            table.unindexed[holder] = None
+        elif key not in keys:
+            table.index[key] = (*table.index.get(key, ()), holder)
+        keys[key] = keys.get(key, 0) | mode
+        table.modes[holder] = table.modes.get(holder, 0) | mode
+        self.holders[holder] = None
+        self.grants += counted
+        holder.grants += counted
+
+    def reduce(self, holder: Holder, lock: RowLock) -> None:
+        """Leave a holder only this mode of a lock, which may be 0."""
+        name, key, mode = lock
+        if key not in (keys := holder.held.get(name, {})):
+            return
+        table = self._tables[name]
+        keys[key] &= mode
+        if not keys[key]:
+            del keys[key]
+            _unindex(table, holder, key)
+            self._note(table, key, 0)
+        if not keys:
+            self._leave(holder, name)
+        elif len(keys) < 100:
+            table.modes[holder] = reduce(or_, keys.values())
+
+    def release(self, holder: Holder, entry: int) -> None:
+        """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
+        for name, keys in list(holder.held.items()):
+            table = self._tables[name]
+            for key, mode in islice(keys.items(), INDEXED_KEYS):
+                _unindex(table, holder, key)
+                if not holder.is_hint:
+                    self._note(table, key if mode & LOCKED else ~key, entry)
+            if holder in table.unindexed and not holder.is_hint:
+                self._note(table, WHOLE, entry)
+                table.has_forgotten = True
+            self._leave(holder, name)
+
+    def _leave(self, holder: Holder, name: str) -> None:
+        table = self._tables[name]
+        del holder.held[name], table.modes[holder]
+        table.unindexed.pop(holder, None)
+        if not holder.held:
+            del self.holders[holder]
+
+    def note_entry(self, lock: RowLock, entry: int) -> None:
+        """Record that a log entry has written a row or table, or referred to it, without holding its lock."""
+        self._note(self._table(lock.table), ~lock.key if lock.mode == SHARED else lock.key, entry)
+
+    def _note(self, table: _Table, key: int, entry: int) -> None:
+        table.entries[key] = entry or table.entries.get(key, 0)
+        table.newest = entry or table.newest
+        if len(table.entries) > REMEMBERED_KEYS:
+            table.entries, table.has_forgotten = {WHOLE: table.newest}, True
+
+    def floor(self, lock: RowLock) -> int:
+        """Return the floor of a lock."""
+        floor, table = self._everything.newest or self._first, self._tables.get(lock.table)
+        if table is None:
+            return floor
+        if lock.key == WHOLE:
+            return max(floor, table.newest)
+        entry = table.entries.get
+        floor = max(floor, entry(lock.key, 0), entry(WHOLE, 0))
+        return max(floor, entry(~lock.key, 0), entry(~WHOLE, 0)) if lock.mode & KEY else floor
+
+    def last_write(self, lock: RowLock) -> int:
+        """Return the last entry that is known to have had this very row."""
+        return self._table(lock.table).entries.get(lock.key, 0)
+
+    def was_used(self, lock: RowLock, *, is_hinted: bool) -> bool:
+        """Return whether anybody may have had a lock in this term. A hint has kept out those who take no locks."""
+        table = self._table(lock.table)
+        keys = [lock.key] if is_hinted else [lock.key, WHOLE]
+        if lock.key == WHOLE:
+            keys = [key for key in table.entries if key >= 0 or lock.mode & KEY]
+        elif lock.mode & KEY:
+            keys += [~key for key in keys]
+        has_entry = not table.entries.keys().isdisjoint(keys)
+        return has_entry or table.has_forgotten or (not is_hinted and bool(self._everything.entries))
+
+    def summary(self, holder: Holder) -> dict[str, dict[int, int]]:
+        """Return a holder's locks, with a lock on the table in place of many keys."""
+        return {
+            name: keys if len(keys) <= INDEXED_KEYS else {WHOLE: self._tables[name].modes[holder]}
+            for name, keys in holder.held.items()
+        }
+
+    def list_others(self, asker: Holder | None) -> Iterator[RowLock]:
+        """Yield the keys that all other holders have, or their tables."""
+        for name, table in self._tables.items():
+            held = [holder.held[name] for holder in table.modes if holder is not asker]
+            keys = [WHOLE] if sum(map(len, held)) > INDEXED_KEYS else [key for each in held for key in each]
+            yield from (RowLock(name, key, LOCKED) for key in keys)
+
+
+def _unindex(table: _Table, holder: Holder, key: int) -> None:
+    holders = table.index.pop(key, ())
+    if holders and holders != (holder,):
+        table.index[key] = tuple(each for each in holders if each is not holder)

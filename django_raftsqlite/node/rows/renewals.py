@@ -1,0 +1,75 @@
+"""The thread that renews the row locks of a process's transactions, and reports them to each new leader."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+
+from ...common.clock import monotonic
+from ...common.shortages import outlives_shortages, start_thread
+from ...common.timing import ROW_LOCK_RENEW_SECONDS
+from ...exceptions import Error
+from ..api import LockOwner, Renewed
+from ..lock_messages import LockAnswer, Owner
+
+RETRY_SECONDS = 0.05
+
+
+class Renewals:
+    """An implementation of :class:`~..api.LockRenewer`, which answers for transactions while they idle or compute.
+
+    Any thread may call the methods. The mutex guards only the start and the end of the thread, since the garbage
+    collector may end a transaction at any point.
+    """
+
+    def __init__(self, poll: Callable[[Sequence[Owner], int, float], Renewed]) -> None:
+        self._poll = poll
+        self._mutex = threading.Lock()
+        self._owners: dict[str, LockOwner] = {}
+        self._thread: threading.Thread | None = None
+        self._added = 0.0
+        self._closed = False
+
+    def add(self, name: str, owner: LockOwner) -> None:
+        with self._mutex:
+            if self._thread is None or not self._thread.is_alive():
+                thread = threading.Thread(target=self._run, name="raftsqlite-row-locks", daemon=True)
+                start_thread(thread)
+                self._thread = thread
+            self._owners[name], self._added = owner, monotonic()
+
+    def forget(self, name: str) -> None:
+        self._owners.pop(name, None)
+
+    def close(self) -> None:
+        """Release all locks. The thread ends with its poll."""
+        self._closed = True
+        for owner in list(self._owners.values()):
+            owner.release()
+
+    @outlives_shortages
+    def _run(self) -> None:
+        term = 0
+        while self._is_needed():
+            try:
+                term = self._renew(term)
+            except (Error, OSError, MemoryError):
+                term = 0
+                time.sleep(RETRY_SECONDS)
+
+    def _renew(self, known_term: int) -> int:
+        owners = [owner.describe() for owner in list(self._owners.values())]
+        term, lost = self._poll(owners, known_term, ROW_LOCK_RENEW_SECONDS)
+        for name, answer in lost:
+            if (owner := self._owners.pop(name, None)) is not None:
+                owner.lose(LockAnswer.decode(answer))
+        for owner in list(self._owners.values()):
+            owner.report(term)
+        return term
+
+    def _is_needed(self) -> bool:
+        with self._mutex:
+            if self._closed or not (self._owners or monotonic() - self._added < ROW_LOCK_RENEW_SECONDS):
+                self._thread = None
+            return self._thread is not None

@@ -1,0 +1,134 @@
+"""The rules by which apply checks a write set, and stores what the lock manager must not forget.
+
+Safety does not rest on the lock manager alone. If a transaction's rows have changed despite its locks, every node
+refuses the transaction.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import apsw
+
+from ..entry import Item, ItemKind, Parameters, Preconditions, RequestId, Row, SQLiteValue, pack, unpack
+from ..errors import MalformedEntry
+from ..tables import State
+
+REVOCATIONS_KEPT = 10_000
+"""The number of revoked transactions whose names are stored. All transactions that are older count as revoked."""
+
+_REVOKED = "FROM _raftsqlite_meta WHERE key > 'revoked ' AND key < 'revoked!'"
+
+
+class RefusedRequest(NamedTuple):
+    """What enters the log in place of a request that the lock manager has refused.
+
+    An earlier copy of the request may be committed already. Only apply knows, and then returns that copy's outcome.
+    """
+
+    request: RequestId
+    low_water: int = 0
+
+    @classmethod
+    def decode(cls, payload: bytes) -> RefusedRequest:
+        """Decode an item, whose payload is the request's id."""
+        return cls(RequestId(payload[:16], int.from_bytes(payload[16:], "big")))
+
+
+def lock_state_item(revoked: Sequence[str], counters: Mapping[str, int]) -> Item:
+    """Return the item that stores the owners whose locks were revoked, and the highest ids that were given out."""
+    return Item(ItemKind.LOCK_STATE, pack((revoked, sorted(counters.items()))))
+
+
+def store_lock_state(connection: apsw.Connection, payload: bytes, state: State) -> None:
+    """Apply a :func:`lock_state_item`. Raises MalformedEntry."""
+    try:
+        revoked, counters = unpack(payload)
+        writes = [write for table, highest in counters for write in reservation(table, highest)]
+    except (TypeError, ValueError) as error:
+        raise MalformedEntry(f"the lock manager's state cannot be decoded: {error}") from error
+    if writes and connection.table_exists("main", "sqlite_sequence"):
+        before = connection.execute("SELECT * FROM sqlite_sequence").fetchall()
+        for write in writes:
+            connection.execute(*write)
+        state.version += connection.execute("SELECT * FROM sqlite_sequence").fetchall() != before
+    if revoked:
+        store, index = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", state.applied_index.to_bytes(8, "big")
+        connection.executemany(store, [(f"revoked {owner}", index) for owner in revoked])
+        oldest = f"SELECT value {_REVOKED} ORDER BY value DESC LIMIT 1 OFFSET {REVOCATIONS_KEPT}"
+        if (horizon := connection.execute(oldest).get) is not None:
+            connection.execute(f"DELETE {_REVOKED} AND value <= ?", (horizon,))
+            connection.execute(store, ("revoked", horizon))
+
+
+def reservation(table: str, highest: int) -> list[tuple[str, Parameters]]:
+    """Return the statements that raise a table's AUTOINCREMENT counter to ``highest``.
+
+    Two statements are needed because ``sqlite_sequence`` has no key, and initially no row for the table.
+    """
+    named = "name = ?1 COLLATE NOCASE"
+    absent = f"type = 'table' AND {named} AND NOT EXISTS (SELECT 1 FROM sqlite_sequence WHERE {named})"
+    return [
+        (f"UPDATE sqlite_sequence SET seq = max(seq, ?2) WHERE {named}", (table, highest)),
+        (
+            f"INSERT INTO sqlite_sequence (name, seq) SELECT name, ?2 FROM sqlite_schema WHERE {absent}",
+            (table, highest),
+        ),
+    ]
+
+
+def row_hash(values: Row) -> int:
+    """Return a hash of a row. That of several rows is the XOR of theirs, and a missing row has 0."""
+    return int.from_bytes(hashlib.blake2b(pack(values), digest_size=7).digest(), "big")
+
+
+def hash_rows(connection: apsw.Connection, select: str, keys: Iterable[Sequence[SQLiteValue]]) -> int:
+    """Return the hash of the rows that a query finds for some keys. A row with invalid text counts as missing."""
+    hashed, cursor, remaining = 0, connection.cursor(), iter(keys)
+    while True:
+        try:
+            for row in cursor.executemany(select, remaining):
+                hashed ^= row_hash(row)
+        except UnicodeDecodeError:
+            cursor.close(True)
+            cursor = connection.cursor()
+        else:
+            return hashed
+
+
+def hash_definition(connection: apsw.Connection, table: str) -> int:
+    """Return a hash of the SQL that defines a table, its indexes and its triggers."""
+    query = "SELECT sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
+    return hash_rows(connection, query, [(table,)])
+
+
+def find_conflict(connection: apsw.Connection, expected: Preconditions, state: State) -> str | None:
+    """Return the reason why a write set must not be applied to the present state, or None."""
+    if expected.lineage != state.lineage:
+        return "the database was restored while it was open"
+    query = "SELECT 1 FROM _raftsqlite_meta WHERE key = ? OR key = 'revoked' AND value > ?"
+    found: Any = connection.execute(query, (f"revoked {expected.owner}", expected.since.to_bytes(8, "big"))).get
+    if found:
+        return "its row locks expired, or an operator ended it"
+    is_redefined = expected.definitions != state.definitions  # which ANALYZE also raises
+    for table, definition, select, keys, before, _ in expected.tables:
+        if is_redefined and hash_definition(connection, table) != definition:
+            return f"the table {table} was altered while it was open"
+        if not _has_hash(connection, select, keys, before):
+            return f"another writer has changed one of its rows in {table}"
+    return None
+
+
+def find_miswritten(connection: apsw.Connection, expected: Preconditions) -> str | None:
+    """Return a table in which the write set has left other rows than the original statements did, or None."""
+    checked = (each for each in expected.tables if each.after is not None)
+    return next((each.table for each in checked if not _has_hash(connection, *each[2:4], each.after)), None)
+
+
+def _has_hash(connection: apsw.Connection, select: str, keys: Sequence[Row], hashed: int | None) -> bool:
+    try:
+        return hash_rows(connection, select, keys) == hashed
+    except (apsw.SQLError, apsw.BindingsError):
+        return False

@@ -1,0 +1,173 @@
+"""The rules that keep row locks safe when leaders change, requests are resent, and processes stall."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.gateway.retried_ids import RetriedIds
+from django_raftsqlite.node.rows import lock_table
+from tests.support.row_locks import ignored_locks
+
+from .scripted import scripted
+from .test_row_locks import COUNT, CREATE, FIRST, LOCK_FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, results
+from .world import Violation
+
+
+def change_leader(cluster):
+    """Let the other of ``first`` and ``third`` lead, while ``second`` is cut off."""
+    elections = cluster.checks.elections
+    cluster.leader().hand_over()
+    cluster.wait(lambda: cluster.checks.elections > elections, 5.0, "another member leads")
+    cluster.let_pass(0.6)
+
+
+def test_a_transaction_that_has_only_locked_fails_if_its_leader_was_deposed():
+    with scripted(timeout=20.0) as cluster:
+        holder = hold(cluster, cluster.first, LOCK_FIRST, 3.0)
+        cluster.silence(cluster.first)
+        assert cluster.do(cluster.third, atomic(cluster, LOCK_FIRST, COUNT)).result == [100, 1]
+        cluster.let_pass(3.0)
+        cluster.network.heal()
+        assert isinstance(cluster.end(holder).result, TransactionConflict)
+
+
+def test_apply_refuses_a_write_set_whose_row_the_lock_manager_gave_away():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 1.0)
+        with ignored_locks():
+            assert cluster.do(cluster.third, alone(FIRST)).result == [101]
+        assert "another writer has changed one of its rows in account" in str(cluster.end(holder).result)
+
+
+def test_the_simulation_notices_two_transactions_that_have_only_locked_one_row():
+    with pytest.raises(Violation, match="both held"), scripted() as cluster, ignored_locks():
+        results(cluster, *(hold(cluster, machine, LOCK_FIRST, 1.0) for machine in cluster.machines))
+
+
+def test_a_commit_that_is_resent_after_its_locks_were_freed_succeeds_once():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 0.5)
+        assert cluster.world.run(cluster.world.now + 1.0, lambda: not cluster.first.row_locks)
+        cluster.second.guests[0].stalled_until = cluster.world.now + 2.0
+        cluster.second.kill()
+        cluster.second.boot()
+        assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
+
+
+def test_nobody_gets_a_row_lock_while_another_transaction_has_the_write_lease():
+    with scripted() as cluster:
+        serializable = cluster.begin(cluster.second, atomic(cluster, FIRST, 0.5, mode="IMMEDIATE"))
+        cluster.let_pass(0.1)
+        assert results(cluster, serializable, cluster.begin(cluster.third, atomic(cluster, FIRST))) == [[101], [102]]
+
+
+def test_a_grant_is_void_if_the_commit_that_freed_the_row_is_replaced():
+    with scripted(timeout=20.0) as cluster:
+
+        def registered(connection):
+            alone(OTHER)(connection)
+            return atomic(cluster, FIRST, 0.8)(connection)
+
+        holder = cluster.begin(cluster.first, registered)
+        cluster.let_pass(0.1)
+        waiter = cluster.begin(cluster.first, atomic(cluster, FIRST, 0.1))
+        cluster.let_pass(0.6)
+        cluster.silence(cluster.first)
+        cluster.wait(lambda: cluster.checks.elections > 1, 5.0, "another member leads")
+        cluster.let_pass(0.1)
+        cluster.network.heal()
+        assert results(cluster, holder, waiter) == [[101], [102]]
+
+
+def test_locks_that_have_expired_stay_lost_under_the_next_leader():
+    with scripted(timeout=20.0) as cluster:
+        holder = hold(cluster, cluster.second, LOCK_FIRST, SECOND, 9.0)
+        cluster.silence(cluster.second)
+        assert cluster.do(cluster.third, atomic(cluster, LOCK_FIRST, 0.1)).result == [100]
+        change_leader(cluster)
+        cluster.second.kill()  # so that the old leader's notice never arrives
+        cluster.network.heal()
+        cluster.second.boot()
+        assert "expired" in str(cluster.end(holder).result)
+
+
+def report_late(changes, other):
+    """Return the result of a transaction that was cut off while the leader changed, and ``other`` ran."""
+    with scripted(timeout=20.0) as cluster:
+        holder = hold(cluster, cluster.second, LOCK_FIRST, SECOND, 12.0)
+        cluster.silence(cluster.second)
+        cluster.let_pass(2.0)
+        change_leader(cluster)
+        cluster.let_pass(4.0)  # until the hint has expired
+        assert isinstance(cluster.do(cluster.third, other(cluster)).result, list)
+        for _ in range(changes - 1):
+            change_leader(cluster)
+        cluster.network.heal()
+        return cluster.end(holder).result
+
+
+def test_a_late_report_is_accepted_if_nobody_has_had_its_rows():
+    assert report_late(1, lambda cluster: atomic(cluster, THIRD)) == [100, 101]
+
+
+def test_a_late_report_is_refused_if_another_writer_may_have_had_its_rows():
+    for other in (
+        lambda cluster: atomic(cluster, LOCK_FIRST, 0.1),
+        lambda cluster: atomic(cluster, LOCK_FIRST, COUNT, mode="IMMEDIATE"),
+        lambda _: alone("UPDATE account SET balance = balance WHERE id = 0 RETURNING 1"),
+    ):
+        assert isinstance(report_late(1, other), TransactionConflict)
+
+
+def test_a_report_is_refused_if_it_has_missed_a_leader():
+    assert isinstance(report_late(2, lambda cluster: atomic(cluster, LOCK_FIRST, 0.1)), TransactionConflict)
+
+
+def test_rows_stay_held_over_two_changes_of_leader_in_a_row():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, LOCK_FIRST, 4.0, FIRST)
+        waiter = cluster.begin(cluster.third, alone(FIRST))
+        for _ in range(2):
+            change_leader(cluster)
+            cluster.do(cluster.third, alone(OTHER))
+        assert results(cluster, holder, waiter) == [[100, 101], [102]]
+
+
+def test_a_new_leader_continues_after_the_ids_of_open_transactions():
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, CREATE, 5.0)
+        change_leader(cluster)
+        others = [cluster.do(cluster.third, act).result for act in (atomic(cluster, CREATE), alone(CREATE))]
+        assert not holder.over and results(cluster, holder) + others == [[1], [2], [3]]
+
+
+def test_retry_refuses_a_rolled_back_id_that_the_next_leader_has_given_to_an_open_transaction():
+    with scripted() as cluster:
+
+        def attempts(connection):
+            ids, connection.read_committed = RetriedIds(), True
+            connection.execute("BEGIN")
+            ids.check(connection, CREATE, ())
+            assert alone(CREATE)(connection) == [1]
+            connection.rollback()
+            ids.attempt_failed()
+            cluster.world.sleep(2.0)
+            ids.check(connection, "UPDATE created SET name = 'mine' WHERE id = ?", (1,))
+
+        retried = cluster.begin(cluster.second, attempts)
+        cluster.let_pass(0.3)
+        change_leader(cluster)
+        assert cluster.do(cluster.third, atomic(cluster, CREATE, 3.0)).result == [1]
+        assert "another row has got that id" in str(cluster.end(retried).result)
+
+
+def test_a_statement_sees_its_rows_last_write_although_the_leader_has_forgotten_the_row():
+    with scripted() as cluster, mock.patch.object(lock_table, "REMEMBERED_KEYS", 0):
+
+        def buy(connection):
+            return [atomic(cluster, FIRST)(connection) for _ in range(10)][-1]
+
+        assert max(map(str, results(cluster, *(cluster.begin(each, buy) for each in cluster.machines)))) == "[130]"

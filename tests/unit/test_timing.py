@@ -1,0 +1,25 @@
+"""The relations between the timers, on which the manual's promises rest."""
+
+from django_raftsqlite.common import timing
+from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS
+
+
+def test_row_locks_survive_a_stall_that_begins_just_before_a_renewal():
+    assert timing.ROW_LOCK_EXPIRY_SECONDS > timing.SURVIVED_STALL_SECONDS + timing.ROW_LOCK_RENEW_SECONDS
+
+
+def test_a_stalled_holder_of_the_write_lock_survives_and_fails_no_waiter():
+    assert (
+        timing.SURVIVED_STALL_SECONDS
+        < timing.LOCKING_GRACE_SECONDS
+        < NodeConfig.__dataclass_fields__["timeout"].default
+    )
+
+
+def test_a_dead_holders_rows_are_free_within_five_seconds_even_under_a_new_leader():
+    assert timing.ROW_LOCK_EXPIRY_SECONDS + RECLAIM_SECONDS < 5
+
+
+def test_the_followers_have_a_hint_of_each_lock_that_must_outlive_its_host():
+    assert timing.HINT_AGE_SECONDS + 2 * timing.HINT_INTERVAL_SECONDS < timing.OUTLIVES_HOST_SECONDS
