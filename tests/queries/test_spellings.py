@@ -182,6 +182,12 @@ def test_a_func_of_unknown_type_compares_as_its_value_does(databases: Databases,
     assert databases.same(uses(Func("name", template=template % "%(expressions)s"), column, 6)[use]).value
 
 
+@pytest.mark.parametrize("use", ["exact", "lte", "in", "range", "coalesce", "having", "subquery"])
+@pytest.mark.parametrize("constant", ["6", Value("6")], ids=repr)
+def test_a_text_beside_a_raw_number_is_a_number(databases: Databases, constant: Any, use: str) -> None:
+    assert len(databases.same(uses(RawSQL("char_length(name)", ()), "number", constant)[use]).value) == 1
+
+
 def test_date_trunc_gives_a_date_where_one_is_declared(databases: Databases) -> None:
     with as_default(databases.here):
         for spell in spellings("date_trunc", ["month", F("day")]):

@@ -40,7 +40,8 @@ def is_text(node: Any) -> bool:
 
 def _is_untyped(node: Any) -> bool:
     """Return whether an expression takes the type of what it is compared with, as NULL and raw SQL do."""
-    return type(types.declared_field(node)) in {NoneType, Field}
+    is_unknown = types.type_of(node) in {types.UNKNOWN, types.OTHER}
+    return is_unknown and type(types.declared_field(node)) in {NoneType, Field}
 
 
 def default_collation(compiler: Any) -> str:

@@ -70,12 +70,12 @@ def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
         return None
     numbers = [models.Value(float(each) if "." in each else int(each)) for each in texts]
     as_text, as_number = node.copy(), node.copy()
-    as_text.lhs = Rewritten(node.lhs, ordinary, models.TextField())
-    as_number.rhs = ExpressionList(*numbers) if many else numbers[0]
+    as_text.lhs, as_number.rhs = Rewritten(node.lhs, ordinary), ExpressionList(*numbers) if many else numbers[0]
     template = "iif(typeof({0}) = 'text', {1}, {2})"
     if isinstance(node, lookups.Exact | lookups.In):
         template = "({1} OR {2} AND typeof({0}) <> 'text')"  # an index serves this
-    return fill(template, ordinary(node.lhs, compiler), compiler.compile(as_text), by_django(as_number, compiler))
+    of_texts = by_django(node, compiler) if is_raw else compiler.compile(as_text)  # raw SQL keeps SQLite's order
+    return fill(template, ordinary(node.lhs, compiler), of_texts, by_django(as_number, compiler))
 
 
 def _refuse_operators_on_containers(text: str, operands: list[Any]) -> None:
