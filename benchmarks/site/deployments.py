@@ -19,6 +19,7 @@ from typing import Any
 from django_raftsqlite.configuration.following import shifted
 from tests.process.cluster import ROOT, wait_until
 from tests.support import setups
+from tests.support.deadlines import scaled
 from tests.support.ports import free_range
 
 from .. import real
@@ -209,7 +210,7 @@ class Deployment:
         self._processes.append(self._start(host, databases, *words).pid)
 
     def _run(self, databases: Databases, *words: str, module: str = "django") -> None:
-        if self._start(0, databases, module, *words).wait(600):
+        if self._start(0, databases, module, *words).wait(scaled(600)):
             raise RuntimeError(f"{self.name}: {' '.join(words)} has failed:\n{Path(self._log.name).read_text()}")
 
     def _start(self, host: int, databases: Databases, *words: str) -> subprocess.Popen[bytes]:
