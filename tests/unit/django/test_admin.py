@@ -25,6 +25,8 @@ from django_raftsqlite.admin.actions import ACTIONS, Action, ActionFailed
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.process import ProcessNode
 
+pytestmark = pytest.mark.slow
+
 URL = "/admin/django_raftsqlite/raft/"
 BOSS, LOOKER, CLERK = "boss", "looker", "clerk"
 
@@ -325,7 +327,6 @@ def test_an_action_is_done_also_where_it_cannot_be_noted(
     assert "could not be recorded" in text_of(answer)
 
 
-@pytest.mark.slow
 def test_verify_and_backup_do_what_they_say(people: dict[str, Client], tmp_path: Any, monkeypatch: Any) -> None:
     from django_raftsqlite.status import node_status
     from tests.support.nodes import eventually

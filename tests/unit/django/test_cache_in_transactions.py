@@ -24,6 +24,8 @@ from tests.support.deadlines import scaled
 from tests.support.forks import in_child
 from tests.support.nodes import eventually, read, write
 
+pytestmark = pytest.mark.slow
+
 SITE = "site"
 SETTINGS = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": SITE}
 

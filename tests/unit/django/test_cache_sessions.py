@@ -32,6 +32,8 @@ from django_raftsqlite.validation import check_settings
 from tests.support.nodes import eventually, read
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 CACHE = {"BACKEND": "django_raftsqlite.cache.GroupCache", "LOCATION": "cache"}
 LOGINS = int(os.environ.get("RAFTSQLITE_LOGINS", "40"))
 
@@ -136,7 +138,6 @@ def _pages(database: Any) -> Iterator[None]:
         yield
 
 
-@pytest.mark.slow
 def test_who_logs_in_on_one_machine_is_known_on_the_next(site: Site) -> None:
     client = Client()
     for number in range(LOGINS):
@@ -206,7 +207,6 @@ def test_who_is_only_counted_gets_no_cookie(site: Site) -> None:
     assert not response.has_header("Vary")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", [None, pytest.param("sessions", marks=pytest.mark.slow)])
 def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | None) -> None:
     with running(tmp_path, timeout=2.0) as site:
@@ -224,7 +224,6 @@ def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | Non
         assert site.nodes[0].figures()["counters"]["dropped"]
 
 
-@pytest.mark.slow
 def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(tmp_path: Path) -> None:
     with running(tmp_path, timeout=5.0) as site:
         assert cache.add("price", 10)

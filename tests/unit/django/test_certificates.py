@@ -21,6 +21,8 @@ from django_raftsqlite.validation import check_alias, check_deployment
 from tests.support.drivers import free_addresses
 from tests.support.endpoints import Endpoint, joined, lines, listen_to_the_log, still_talk, until
 
+pytestmark = pytest.mark.slow
+
 
 def cert(*arguments: str) -> str:
     out = StringIO()
@@ -208,7 +210,6 @@ def test_a_file_that_is_no_certificate_is_an_error(authority: Path, tmp_path: Pa
     assert (number, "no certificate in" in text) == ("raftsqlite.E012", True)
 
 
-@pytest.mark.slow
 def test_a_key_or_secret_that_every_user_can_read_is_warned_about(
     authority: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,7 +29,7 @@ from tests.support.deadlines import scaled
 
 ROOT = Path(__file__).parents[3]
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("database")]
 
 
 @pytest.fixture(autouse=True)
@@ -92,7 +92,6 @@ async def test_a_group_send_is_one_row_and_joining_is_none() -> None:
     assert await received(there, outsider) == []
 
 
-@pytest.mark.slow
 @in_a_loop
 async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> None:
     here, there = GroupLayer(), GroupLayer()
@@ -107,7 +106,6 @@ async def test_a_burst_reaches_a_consumer_that_reads_whole_and_in_order() -> Non
     assert await reading == list(range(500))
 
 
-@pytest.mark.slow
 @in_a_loop
 async def test_gathered_sends_wait_for_room_keep_their_order_and_need_no_default_executor(monkeypatch) -> None:
     monkeypatch.setattr("django_raftsqlite.gateway.batches.MOST_WAITING", 5)
@@ -260,7 +258,6 @@ def test_a_send_within_a_transaction_returns_and_arrives_after_it(monkeypatch: p
     assert async_to_sync(received)(layer, channel) == [1]
 
 
-@pytest.mark.slow
 def test_after_a_restore_nothing_comes_twice_and_new_messages_arrive(tmp_path: Path) -> None:
     layer = GroupLayer()
     channel, send = async_to_sync(member)(layer), async_to_sync(layer.group_send)

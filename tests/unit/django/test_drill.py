@@ -25,6 +25,8 @@ from tests.support.nodes import eventually, read, write
 
 from .test_backups import command
 
+pytestmark = pytest.mark.slow
+
 ROWS = "SELECT * FROM t ORDER BY id"
 
 
@@ -101,7 +103,6 @@ def flip(path: Path) -> None:
     path.write_bytes(data)
 
 
-@pytest.mark.slow
 def test_the_file_has_the_content_of_its_index_and_needs_only_a_copy_of_the_storage(
     site: Site, tmp_path: Path
 ) -> None:
@@ -250,7 +251,6 @@ def record_digests(site: Site, change) -> None:
         path.with_name(str(name)).write_bytes(data)
 
 
-@pytest.mark.slow
 def test_a_replay_with_another_digest_fails_and_says_where_but_a_file_is_still_written(
     site: Site, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

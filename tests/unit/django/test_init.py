@@ -24,6 +24,8 @@ from django_raftsqlite.common import files
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.serve.hosting import REMOVED
 
+pytestmark = pytest.mark.slow
+
 THREE = ("10.0.0.1", "db2.example.com", "fd00::3")
 
 
@@ -118,7 +120,6 @@ def test_bad_input_is_refused_and_nothing_is_written(tmp_path: Path, words: list
     assert content(tmp_path) == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [(), THREE])
 def test_a_failure_at_any_file_leaves_the_folder_as_it_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, earlier: tuple[str, ...]

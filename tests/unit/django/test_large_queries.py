@@ -19,6 +19,8 @@ from django_raftsqlite.dbapi import literals
 from tests.queries.databases import as_default, rolled_back
 from tests.support.seeds import choose_seed
 
+pytestmark = pytest.mark.slow
+
 MANY = range(1, 1101)
 
 with isolate_apps("shop"):
@@ -78,7 +80,6 @@ def test_many_composite_keys_are_found_by_their_index() -> None:
         assert Stock.objects.filter(pk__in=keys).delete()[0] == len(MANY) - 1
 
 
-@pytest.mark.slow
 def test_a_long_chain_of_conditions_works_in_each_kind_of_statement() -> None:
     chosen = Part.objects.filter(any_number())
     assert {each.pk for each in Part.objects.exclude(any_number())} == {-1, -2}
@@ -88,13 +89,11 @@ def test_a_long_chain_of_conditions_works_in_each_kind_of_statement() -> None:
         assert Stock.objects.filter(Q(*(Q(place=n) for n in MANY), _connector=Q.OR)).delete()[0] == len(MANY)
 
 
-@pytest.mark.slow
 def test_a_long_chain_of_xor_holds_for_an_odd_number_of_conditions() -> None:
     odd = Q(*(Q(number__gte=n) for n in range(1, 131)), _connector=Q.XOR)
     assert {each.pk for each in Part.objects.filter(odd)} == set(range(1, 131, 2))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "field", "expected"),
     [(Count, "pk", 1100), (Sum, "price", 1100), (Max, "price", 1), (Max, "number", 1100), (StdDev, "weight", 0)],
@@ -103,7 +102,6 @@ def test_an_aggregate_may_have_a_long_filter(function, field, expected) -> None:
     assert Part.objects.aggregate(x=function(field, filter=any_number())) == {"x": expected}
 
 
-@pytest.mark.slow
 def test_a_list_may_have_more_decimals_than_sqlite_has_parameters() -> None:
     prices = [Decimal(n) / 100 for n in range(34_000)]
     assert Part.objects.filter(pk=1, price__in=prices).exists()

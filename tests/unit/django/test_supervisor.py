@@ -21,6 +21,8 @@ from django_raftsqlite.management.processes.child import Child, Program, describ
 from tests.support.deadlines import scaled
 from tests.support.processes import alive
 
+pytestmark = pytest.mark.slow
+
 DEADLINE = scaled(30.0)
 
 # Says hello, then obeys the files in its folder: "exit" ends it with that status, "stubborn" ignores SIGINT.
@@ -174,7 +176,6 @@ def test_a_dead_child_is_reported_and_restarted(make: Any) -> None:
     assert len(cluster.pids("node1")) == len(cluster.pids("node3")) == 1
 
 
-@pytest.mark.slow
 def test_a_child_that_keeps_dying_is_restarted_less_and_less_often(make: Any, tmp_path: Path) -> None:
     cluster = make()
     cluster.start()

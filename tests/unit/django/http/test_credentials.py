@@ -15,6 +15,8 @@ from django_raftsqlite.http.users import Users
 from django_raftsqlite.node.api import NodeConfig
 from tests.support.http_client import Client, users_file
 
+pytestmark = pytest.mark.slow
+
 COLUMNS = "(session_key TEXT PRIMARY KEY, session_data TEXT, expire_date TEXT)"
 
 

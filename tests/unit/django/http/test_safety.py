@@ -32,6 +32,8 @@ from django_raftsqlite.sqlite.entry import Result
 from tests.support import nodes
 from tests.support.http_client import Client, users_file
 
+pytestmark = pytest.mark.slow
+
 REFUSED = """
     ATTACH 'other.sqlite3' AS other
     ATTACH ':memory:' AS other
@@ -96,7 +98,6 @@ def rules(client: Client) -> Any:
     ]
 
 
-@pytest.mark.slow
 def test_forty_statements_are_refused_and_change_nothing_for_the_next_client(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -518,7 +519,6 @@ def test_a_file_without_migrations_does_not_replace_a_projects_database(client: 
     assert client.rows("SELECT * FROM django_migrations") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "sql"),
     [("request?transaction&", "{}"), ("execute?transaction&", "INSERT INTO t {}"), ("execute?", "INSERT INTO t {}")],
@@ -598,7 +598,6 @@ def test_clients_are_asked_to_wait_while_an_editor_saves_the_users(
     assert statuses == [503, 200]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("options", "kept"), [("", [[1], [2], [3]]), ("&transaction", [[3]])])
 def test_a_queued_write_without_an_end_is_dropped(client, node_config, options, kept) -> None:
     """It holds the write lease, so it would stop all writes of the group."""

@@ -19,6 +19,8 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.registry import close_node
 from tests.support.http_client import Client
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {}) SELECT x FROM c"
 
 
@@ -63,7 +65,6 @@ def test_a_repeated_request_gets_its_answer_although_it_would_pass_a_limit_now(c
     assert first == second and first[0]["values"] == [[1], [2]]
 
 
-@pytest.mark.slow
 def test_one_long_call_of_a_function_is_ended_and_earlier_results_are_kept(client: Client) -> None:
     search = "SELECT instr(printf('%.*c', 4000000, 'a'), printf('%.*c', 2000000, 'a') || 'b')"
     quick, slow = client.post("/db/query?db_timeout=1s", "SELECT 1", search).results
