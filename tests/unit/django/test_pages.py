@@ -332,7 +332,7 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     names: dict[str, Any] = {"DATABASES": {}}
     run("backup.md", names)
     import_string(names["STORAGES"]["backups"]["BACKEND"])
-    (settings,) = names["entries"]
+    settings, _encrypted = names["entries"]
     settings["OPTIONS"]["archive"]["interval"] = 0.1
     settings["OPTIONS"]["timeout"] = 60
     settings["NAME"] = tmp_path / "db.sqlite3"
@@ -353,7 +353,9 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             write(node, "CREATE TABLE t (x)")
             write(node, "INSERT INTO t VALUES (7)")
             archived(node.status()["applied_index"])
-            for _, *words in commands("backup.md"):
+            for program, *words in commands("backup.md"):
+                if program in ("age", "sqlite3"):  # they open an encrypted backup, and this site has no key
+                    continue
                 if words[1] == "rows" or "production/" in words:  # these need a whole site: see test_site_backups.py
                     continue
                 if "--into" in words:
