@@ -313,7 +313,7 @@ def test_a9_a_member_opens_its_log_and_nothing_else(clock: Clock, tmp_path: Path
     """And closes it."""
     before = descriptors()
     with Shell(tmp_path) as shell:
-        assert descriptors() - before == 1
+        assert descriptors() - before == 2  # SQLite's own, and the one that keeps the lock
         shell.elect(clock)
         for _ in range(3):
             shell.tick()

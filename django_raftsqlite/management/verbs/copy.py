@@ -172,6 +172,7 @@ def _copy_to_cluster(source: Context, target: Context) -> Copy:
     def fill(path: Path) -> Copy:
         copy_database(config.name, path, config.mode, check_space)
         with closing(open_writer(path, config.registrars, durable=False)) as writer:
+            writer.release_files()
             writer.pragma("journal_mode", "delete")
             writer.pragma("foreign_keys", False)
             with writer:

@@ -94,10 +94,15 @@ class Connection(UnhookedConnection):
                 except OSError as error:
                     raise apsw.CantOpenError(f"unable to open database file: {error}") from error
 
+    def release_files(self) -> None:
+        """Give ``files`` up. Their locks count as another connection's, and so prevent leaving WAL mode."""
+        with forking.opening:
+            vars(self).pop("files", None)
+
     def close(self, force: bool = False) -> None:
         """Close the connection. Raises apsw.Error only if the connection remains open."""
         with forking.opening:
-            vars(self).pop("files", None)
+            self.release_files()
             try:
                 super().close(force)
             except apsw.Error as error:

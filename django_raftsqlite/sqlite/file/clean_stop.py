@@ -58,7 +58,7 @@ def merge_wal(connection: Connection) -> FileIdentity | None:
     keep_wal(connection, keep=False)
     try:
         with forking.opening:
-            vars(connection).pop("files", None)  # their locks would count as another connection's
+            connection.release_files()
             # Run the statement to completion: SQLite writes the file only after the row has been read.
             modes = connection.execute("PRAGMA journal_mode = DELETE").fetchall()
     except apsw.BusyError:
