@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import socket
 import subprocess
@@ -73,15 +74,17 @@ def test_a_transaction_survives_the_process_that_hosts_its_node(alone: ClusterNo
     assert set(other.call("texts")) >= {"before", "after, by the other"}
 
 
-def test_a_transaction_that_sees_something_else_on_the_next_host_is_lost(alone: ClusterNode) -> None:
+def test_a_transaction_that_misses_the_next_host_and_loses_a_row_is_lost(alone: ClusterNode) -> None:
     guest = alone.attach()
     other = alone.attach()
     guest.call("begin")
     guest.call("sql", query="update ledger_account set balance = balance - 1 where balance = 1000")
+    os.kill(guest.pid, signal.SIGSTOP)
     alone.kill()
     other.call("set_balance", name="account 0", balance=7)
-    write = "update ledger_account set balance = 1 where name = 'account 0'"
-    with pytest.raises(RemoteError, match="would now give a different result") as caught:
+    os.kill(guest.pid, signal.SIGCONT)
+    write = "insert into ledger_account (name, balance) values ('new', 1)"
+    with pytest.raises(RemoteError, match="another writer") as caught:
         guest.call("sql", query=write)
     assert caught.value.kind == "TransactionConflict"
     # What follows in the same atomic() must not become a transaction of its own.
