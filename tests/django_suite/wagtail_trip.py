@@ -95,7 +95,8 @@ def main() -> None:
         urls = site.folder / "harbour/urls.py"
         original = urls.read_text()
         urls.write_text(original + block("files.md", "urlpatterns"))
-        ours = [block("moving.md", word) for word in ('["postgresql"]', '"compatibility"', "WAGTAILSEARCH")]
+        ours = [block("moving.md", '["postgresql"]'), block("quickstart.md", '"compatibility"')]
+        ours.append(block("moving.md", "WAGTAILSEARCH"))
         ours.append(block("files.md", "MEDIA_URL"))
         site.use("arriving", *ours, f"DATABASES['postgresql'].update({old})")
         port = free_range(12)

@@ -15,7 +15,7 @@ NEXT = "; print(User.objects.create().pk)"
 def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_path: Path) -> None:
     site = Project(tmp_path, "bakery.settings")
     site.run("-m", "django", "startproject", "bakery", ".")
-    ours = "".join(block("moving.md", word) for word in ('["postgresql"]', '"compatibility"'))
+    ours = block("moving.md", '["postgresql"]') + block("quickstart.md", '"compatibility"')
     with running_postgresql() as server:
         old, new = server.new_database(), server.new_database()
         site.use("old", f"DATABASES['default'] = {old}")

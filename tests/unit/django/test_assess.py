@@ -194,7 +194,7 @@ def test_a_comparison_of_the_vendor_is_named_if_its_result_changes(parse, code, 
     assert len(list(changed_comparisons(parse(code), postgresql=True))) == count
 
 
-@pytest.mark.parametrize("page", ["../README.md", "quickstart.md", "moving.md"])
+@pytest.mark.parametrize("page", ["../README.md", "quickstart.md"])
 def test_the_manual_has_the_setups_that_commands_print(page):
     found = {re.sub(r"INSTALLED_APPS.*\n", "", dedent(each)).strip() for each in setups(page)}
     assert found == {postgresql_setup(), sqlite_setup()}

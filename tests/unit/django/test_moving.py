@@ -182,7 +182,7 @@ def test_the_settings_for_a_site_from_postgresql_are_valid_whatever_it_had(tmp_p
         "INSTALLED_APPS": ("theirs",),
         "MIDDLEWARE": (),
     }
-    exec(setups("moving.md")[1], names)
+    exec(setups("quickstart.md")[0], names)
     found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
     assert found.read_committed and found.reads.level == "current" and database["ATOMIC_REQUESTS"]
     assert names["INSTALLED_APPS"] == ["django_raftsqlite", "theirs"]
@@ -192,7 +192,7 @@ def test_the_settings_for_a_sqlite_site_keep_its_file_and_its_options(tmp_path: 
     options = {"transaction_mode": "IMMEDIATE", "timeout": 20, "init_command": "PRAGMA journal_mode=WAL"}
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "shop.db", "OPTIONS": dict(options)}
     names = {"DATABASES": {"default": database}, "INSTALLED_APPS": (), "MIDDLEWARE": ()}
-    exec(setups("moving.md")[0], names)
+    exec(setups("quickstart.md")[1], names)
     assert (database["NAME"], database["OPTIONS"]) == (tmp_path / "shop.db", {**options, "reads": "current"})
     found = configure("default", ConnectionHandler(names["DATABASES"]).settings["default"])
     assert not found.read_committed and found.transaction_mode == "IMMEDIATE"

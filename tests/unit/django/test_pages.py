@@ -193,7 +193,7 @@ def test_a_newcomer_meets_only_the_two_setups_that_the_commands_print() -> None:
         "../README.md": [postgresql, sqlite],
         "quickstart.md": [postgresql, sqlite],
         "whole-stack.md": [postgresql],
-        "moving.md": [sqlite, postgresql],
+        "moving.md": [],
     }
 
 
