@@ -32,7 +32,7 @@ html_show_sphinx = False
 def add_directives(_app: Sphinx, name: str, source: list[str]) -> None:
     """Add the sidebar and the changelog, so that the pages themselves are plain Markdown in the repository."""
     # Sphinx cannot link to a page outside of docs/, so such a link becomes the file's name.
-    source[0] = re.sub(r"\[([^]]+)\]\(\.\./([\w/]+/README\.md)[^)]*\)", r"\1 (`\2`)", source[0])
+    source[0] = re.sub(r"\[([^]]+)\]\((?:\.\./)+([\w/]+/README\.md)[^)]*\)", r"\1 (`\2`)", source[0])
     if name == "changelog":
         source[0] = (
             "```{include} ../CHANGELOG.md\n:relative-docs: docs/\n:end-before: '## Earlier releases'\n```\n"
