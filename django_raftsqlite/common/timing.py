@@ -6,6 +6,10 @@ ROW_LOCK_RENEW_SECONDS = 0.5
 """The time between two renewals of a process's row locks."""
 ROW_LOCK_EXPIRY_SECONDS = 3.75
 """The time without a renewal after which the lock manager revokes row locks, or drops a hint."""
+MAX_STEP_SECONDS = 0.25
+"""The most by which the lock manager's clock advances at once. So no lock expires while the leader itself stalls."""
+GRACE_SECONDS = 1.0
+"""The time that a transaction's process gets to step aside, after which the turn is revoked."""
 LOCKING_GRACE_SECONDS = 3.5
 """The time that a transaction with unreported row locks gets to yield the write lock."""
 
@@ -15,3 +19,12 @@ HINT_AGE_SECONDS = 0.25
 """The age from which the leader tells the followers about a transaction's row locks."""
 HINT_INTERVAL_SECONDS = 0.1
 """The shortest time between two such hints."""
+
+RECLAIM_SECONDS = 0.5
+"""The time, in seconds, that a new leader waits for the members to resend requests, lease claims and row locks."""
+SILENCE_MARGIN_SECONDS = 0.3
+"""The time, in seconds, that a lease holder may be silent beyond the election timeout before losing the lease.
+
+The value is chosen so that a silent holder stops writes for less time than a lost leader does. That takes an
+election timeout, plus the new leader's wait for the members to resend their claims.
+"""

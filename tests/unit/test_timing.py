@@ -2,7 +2,6 @@
 
 from django_raftsqlite.common import timing
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS
 
 
 def test_row_locks_survive_a_stall_that_begins_just_before_a_renewal():
@@ -18,8 +17,20 @@ def test_a_stalled_holder_of_the_write_lock_survives_and_fails_no_waiter():
 
 
 def test_a_dead_holders_rows_are_free_within_five_seconds_even_under_a_new_leader():
-    assert timing.ROW_LOCK_EXPIRY_SECONDS + RECLAIM_SECONDS < 5
+    assert timing.ROW_LOCK_EXPIRY_SECONDS + timing.RECLAIM_SECONDS < 5
 
 
 def test_the_followers_have_a_hint_of_each_lock_that_must_outlive_its_host():
     assert timing.HINT_AGE_SECONDS + 2 * timing.HINT_INTERVAL_SECONDS < timing.OUTLIVES_HOST_SECONDS
+
+
+def test_a_stall_of_the_leader_expires_no_row_lock():
+    assert timing.ROW_LOCK_RENEW_SECONDS + timing.MAX_STEP_SECONDS < timing.ROW_LOCK_EXPIRY_SECONDS
+
+
+def test_a_transaction_with_row_locks_gets_longer_to_yield_than_one_without():
+    assert timing.GRACE_SECONDS < timing.LOCKING_GRACE_SECONDS
+
+
+def test_a_silent_holder_of_the_write_lease_stops_writes_for_less_time_than_a_lost_leader():
+    assert timing.SILENCE_MARGIN_SECONDS < timing.RECLAIM_SECONDS

@@ -10,6 +10,7 @@ import msgpack
 
 from ...common.clock import monotonic
 from ...common.protocols import CLOCK_SINCE
+from ...common.timing import RECLAIM_SECONDS
 from ...raft.config import RaftView
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ..lock_messages import ANY_TABLE, Access
@@ -30,10 +31,6 @@ IDLE_MILLISECONDS = 3_600_000
 PARTS_IDLE_MILLISECONDS = 300_000
 """The parts of an unfinished large transaction are deleted this long after the last one arrived."""
 SENDING_SECONDS = 1.0  # the longest gap between two parts of a large transaction that is still being sent
-
-
-RECLAIM_SECONDS = 0.5
-"""The time, in seconds, that a new leader waits for the members to resend requests, lease claims and row locks."""
 
 
 def waits_for_copies(members: Collection[str]) -> str:

@@ -7,7 +7,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...common.protocols import LOCK_MANAGER_SINCE
-from ...common.timing import HINT_AGE_SECONDS, HINT_INTERVAL_SECONDS
+from ...common.timing import HINT_AGE_SECONDS, HINT_INTERVAL_SECONDS, MAX_STEP_SECONDS
 from ...raft.config import RaftView
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.lock_modes import EVERYTHING
@@ -17,9 +17,6 @@ from ..messages import Host, Message, RaftPort
 from ..rows.hints import HintFile, encode_hints
 from ..rows.lock_manager import LockManager
 from .sequencer import Sequencer, Write
-
-MAX_STEP_SECONDS = 0.25
-"""The most by which the lock manager's clock advances at once. So no lock expires while the leader itself stalls."""
 
 _WANTED, _COUNTERS = b"row locks", b"id counters"
 _PLACEHOLDER = Item(ItemKind.LOCK_STATE, b"")

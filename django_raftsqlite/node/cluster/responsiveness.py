@@ -5,16 +5,10 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
+from ...common.timing import SILENCE_MARGIN_SECONDS
 from ..messages import RaftPort
 from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
-
-SILENCE_MARGIN_SECONDS = 0.3
-"""The time, in seconds, that a lease holder may be silent beyond the election timeout before losing the lease.
-
-The value is chosen so that a silent holder stops writes for less time than a lost leader does. That takes an
-election timeout, plus the new leader's wait for the members to resend their claims.
-"""
 
 LATE_TICK_SECONDS = 0.2
 """The longest normal gap between two ticks, in seconds.

@@ -12,8 +12,9 @@ from unittest.mock import Mock
 
 import msgpack
 
+from django_raftsqlite.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.node.cluster.health import Health, RequestRefused
-from django_raftsqlite.node.cluster.leader import RECLAIM_SECONDS, Leader
+from django_raftsqlite.node.cluster.leader import Leader
 from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
 from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn, TurnDenied
 from django_raftsqlite.node.cluster.member_reports import MemberReports
