@@ -255,7 +255,8 @@ METRICS = """
     raftsqlite_rebases_total
     raftsqlite_conflicts_total
     raftsqlite_dropped_writes_total
-    raftsqlite_waiting raftsqlite_row_lock_waiters
+    raftsqlite_waiting
+    raftsqlite_row_lock_waiters table
     raftsqlite_batch_transactions
     raftsqlite_batch_bytes
     raftsqlite_fsync_seconds
