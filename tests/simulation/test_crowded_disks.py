@@ -20,6 +20,8 @@ def fill(cluster: Scripted, machine: Machine) -> Exception:
             connection.execute("INSERT INTO bulk (data) VALUES (?)", (bytes(20_000),))
 
     cluster.faults.happen(Fault(0.0, "crowd", 0, amount=1.0))
+    if cluster.scenario.unequal_disks:
+        cluster.machines[-1].disk.capacity -= 350_000  # so that it is full well before the others are low
     cluster.let_pass(3.0)  # a disk with ample room is measured every two seconds
     return cluster.do(machine, insert).result
 
