@@ -720,7 +720,8 @@ class RaftLog(Journal):  # type: ignore[misc]
             connection.close()
         except apsw.Error:
             connection.close(True)
-        self._lock = None
+        if self._lock is not None:
+            self._lock.close()
 
     def _leave_disk_space(self, connection: apsw.Connection) -> None:
         """Leave enough free disk space for the next start, just before the log is closed.
