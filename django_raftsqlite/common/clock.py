@@ -17,5 +17,5 @@ monotonic: Callable[[], float] = partial(time.clock_gettime, getattr(time, "CLOC
 boottime: Callable[[], float] = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 """Return monotonic seconds that also pass while the machine is suspended."""
 
-thread_time: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_THREAD_CPUTIME_ID)
+
 """Return the processor seconds that the calling thread has used."""

@@ -92,8 +92,7 @@ COLLATIONS_SINCE = 8
 """Writes and the schema may use the functions and collations by which text sorts under a locale."""
 EVERYDAY_FUNCTIONS_SINCE = 8
 """Writes and the schema may call PostgreSQL's everyday functions, such as `split_part`, and `pg2_jsonb_set`."""
-LOCK_SEGMENTS_SINCE = 8
-"""A record of row locks may name segments that hold further locks, and say how much work its transaction has done."""
+
 
 # Version 9
 

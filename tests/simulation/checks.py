@@ -11,7 +11,6 @@ from django_raftsqlite.raft.members import Members
 from django_raftsqlite.raft.storage.log import CONFIGURATION
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
 
-from .exclusion import MutualExclusion
 from .restores import Rows
 from .world import Violation
 
@@ -51,7 +50,6 @@ class Checks:
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
-        self.exclusion = MutualExclusion(simulation.world)
         self.leaders: dict[int, str] = {}
         self.entries: dict[int, tuple[int, bytes]] = {}
         self.payloads: dict[int, bytes] = {}
@@ -77,7 +75,7 @@ class Checks:
 
     def look(self, machine: Machine) -> None:
         """Check the invariants of a machine's host. The simulation calls this method after each step of the host."""
-        self.exclusion.check()
+        self.simulation.exclusion.check()
         host = machine.host
         if host is None:
             return

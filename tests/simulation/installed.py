@@ -38,6 +38,7 @@ from django_raftsqlite.sqlite.file import copying, wal
 
 from . import disk
 from .clients import leave_to_the_dead
+from .exclusion import MutualExclusion
 from .loop import LoopThread
 from .network import Network, Transport
 from .primitives import Threads
@@ -178,7 +179,8 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
         put(interruptions, "_interruption_in", lambda *_: None)  # a killed process unwinds, but must not clean up
-        for patch in simulation.checks.exclusion.patches():
+        simulation.exclusion = MutualExclusion(world)
+        for patch in simulation.exclusion.patches():
             put(*patch)
         for each in (holders, leases, lease_page, calls, process):
             put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())

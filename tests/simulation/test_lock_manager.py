@@ -167,7 +167,11 @@ def test_retry_refuses_a_rolled_back_id_that_the_next_leader_has_given_to_an_ope
 def test_a_statement_sees_its_rows_last_write_although_the_leader_has_forgotten_the_row():
     with scripted() as cluster, mock.patch.object(lock_table, "REMEMBERED_KEYS", 0):
 
-        def buy(connection):
-            return [atomic(cluster, FIRST)(connection) for _ in range(10)][-1]
+        def ask_late(connection):
+            ask = connection.node.lock_rows
+            connection.node.lock_rows = lambda *a, **options: (cluster.world.sleep(0.5), ask(*a, **options))[1]
+            return atomic(cluster, FIRST)(connection)
 
-        assert max(map(str, results(cluster, *(cluster.begin(each, buy) for each in cluster.machines)))) == "[130]"
+        late = cluster.begin(cluster.second, ask_late)
+        cluster.let_pass(0.1)
+        assert results(cluster, cluster.begin(cluster.third, atomic(cluster, FIRST)), late) == [[101], [102]]

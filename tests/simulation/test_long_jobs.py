@@ -71,6 +71,16 @@ def test_a_job_survives_only_a_quick_restart_of_its_node(away, survives):
         assert cluster.do(cluster.third, atomic(cluster, FIRST)).result == [101 + survives]
 
 
+def test_a_job_that_waits_for_a_row_does_not_wait_for_ever_for_its_node():
+    with with_slow_returns(timeout=1.0, apply_timeout=2.0) as cluster:
+        hold(cluster, cluster.third, FIRST, 100.0)
+        saving = job(cluster, 200, FIRST)
+        cluster.let_pass(8.0)
+        cluster.second.kill()
+        cluster.wait(lambda: saving.over, 8.0, "the job has failed")
+        assert isinstance(saving.result, Unavailable)
+
+
 def test_a_job_keeps_about_half_of_its_time_however_many_writers_wait():
     with with_slow_returns() as cluster:
         for machine in cluster.machines:

@@ -257,9 +257,9 @@ def test_a_changed_read_fails_a_transaction_only_if_its_lock_was_lost(on_view):
         assert result == [100, 0, 101] if on_view else isinstance(result, TransactionConflict)
 
 
-@pytest.mark.parametrize(("away", "outlasts"), [(4.5, True), (6.0, False)])
-def test_a_waiter_outlasts_a_change_of_its_host_for_timeout(away, outlasts):
-    with scripted(timeout=5.0) as cluster:
+@pytest.mark.parametrize(("away", "outlasts"), [(4.5, True), (11.0, False)])
+def test_a_waiter_outlasts_a_change_of_its_host_until_its_deadline(away, outlasts):
+    with scripted(timeout=5.0, apply_timeout=5.0) as cluster:
         hold(cluster, cluster.second, FIRST, 9.0)
         waiter = cluster.begin(cluster.third, atomic(cluster, FIRST), cluster.guest(cluster.third))
         cluster.let_pass(1.0)

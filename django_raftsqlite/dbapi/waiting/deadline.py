@@ -99,11 +99,13 @@ def wait_for_turn(attempt: Callable[[float], T], limits: Limits, until: float) -
     The call is repeated only after an error that says that nothing was executed.
     """
     seconds = min(limits.cluster, max(until - monotonic(), 0.0))
+    answered = monotonic()
     while True:
         try:
             return attempt(seconds)
         except (LeaseTimeout, Unavailable) as error:
-            left = until - monotonic()
+            answered = monotonic() if isinstance(error, LeaseTimeout) else answered
+            left = min(until, answered + limits.turn) - monotonic()  # not even a job waits for a silent host for ever
             if is_outage(error) or not limits.patience or left <= 0:
                 raise
             # Behind a known holder, wait in one piece, since a direct write would lose its place in the queue.
