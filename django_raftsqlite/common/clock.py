@@ -16,6 +16,3 @@ monotonic: Callable[[], float] = partial(time.clock_gettime, getattr(time, "CLOC
 
 boottime: Callable[[], float] = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 """Return monotonic seconds that also pass while the machine is suspended."""
-
-
-"""Return the processor seconds that the calling thread has used."""

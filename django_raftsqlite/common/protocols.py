@@ -93,7 +93,6 @@ COLLATIONS_SINCE = 8
 EVERYDAY_FUNCTIONS_SINCE = 8
 """Writes and the schema may call PostgreSQL's everyday functions, such as `split_part`, and `pg2_jsonb_set`."""
 
-
 # Version 9
 
 CHANGE_FEED_SINCE = 9
