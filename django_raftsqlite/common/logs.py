@@ -21,6 +21,7 @@ NAMES = (
     "backups",
     "batches",
     "cache",
+    "changes",
     "channels",
     "http",
     "locks",
