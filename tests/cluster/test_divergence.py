@@ -231,6 +231,9 @@ def test_members_that_are_all_suspect_go_on_with_what_a_majority_has(
         write(trio.nodes[0], "INSERT INTO t(a) VALUES ('after')")
         trio.settle()
         assert [read(node, "SELECT count(*) FROM t") for node in trio.nodes] == [[(24,)]] * 3
+        eventually(
+            lambda: not any(each["suspect"] for each in trio.nodes[0].status()["members"]), "all have reported"
+        )
         assert verified(trio, 0)["status"] == 0
 
 
