@@ -316,6 +316,7 @@ def test_a_conflict_met_while_an_inner_block_is_undone_is_told_as_one(
         if sql.startswith(statement):
             session = connection.connection._executor.transaction.session
             monkeypatch.setattr(session, "execute", refuse)
+            monkeypatch.setattr(session, "repeat", refuse)
             met.append(sql)
         return execute(sql, *arguments)
 
@@ -629,6 +630,7 @@ def test_slow_statements_are_logged_where_the_settings_say_so(
 
 @pytest.mark.slow
 def test_with_a_transaction_mode_the_first_statement_takes_the_lease(elsewhere) -> None:
+    Account.objects.create(name="wanted", balance=0)
     settings = {**connection.settings_dict, "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
     wrapper = DatabaseWrapper(settings, "second")
 
