@@ -735,7 +735,7 @@ class Executor:
                 return bound
         return adapt_all(parameters) or None
 
-    def _freshen(self, *, locks: bool = False) -> None:
+    def _freshen(self, *, locks: bool = False, barrier: bool = True) -> None:
         """Wait for the read level. A statement that ``locks`` or writes must find every acknowledged row."""
         freshness = LOCAL if self._reads is None else self._reads()
         is_current = freshness.level == "current"
@@ -748,7 +748,7 @@ class Executor:
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
-        if freshness is not LOCAL:
+        if freshness is not LOCAL and barrier:
             ensure(freshness, self._node, self._readers, self.timeout)
 
     def _catch_up_with(self, seen: Base) -> bool:

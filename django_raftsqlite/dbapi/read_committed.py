@@ -56,7 +56,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
     The watcher's thread may yield the lease while a SELECT runs on a reader. So the write set has its own mutex.
     """
 
-    def __init__(self, *arguments: Any, freshen: Callable[[], object], **options: Any) -> None:
+    def __init__(self, *arguments: Any, freshen: Callable[..., object], **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._freshen = freshen
         self._has_write_set = False
@@ -205,12 +205,15 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def _on_view(self, run: LockingStatement, writes: bool) -> Write | None:
         """Run a statement once, and take its locks. Return None if it must run again."""
-        waited = self._locks.waited
-        with self._borrowed_view() as view:
+        waited, barrier, run.needs_barrier = self._locks.waited, run.needs_barrier, False
+        with self._borrowed_view(barrier=barrier) as view:
             applied = view.committed.applied
             if not writes:
                 run.run(view.execute)
             elif not self._write_on(view, run):
+                return None
+            if run.lacked_barrier(view.committed):
+                self._forget_view()
                 return None
             if self._has_ended(run, in_transaction=view.in_transaction):
                 return self._write_of(run, writes)
@@ -260,10 +263,10 @@ class ReadCommittedTransaction(CooperativeTransaction):
         return True
 
     @contextmanager
-    def _borrowed_view(self) -> Iterator[View]:
+    def _borrowed_view(self, *, barrier: bool = True) -> Iterator[View]:
         """Lend a view of the newest state with the write set."""
         self._report_locks()
-        wait_for_turn(lambda _: self._freshen(), self.deadline.limits, self.deadline.for_turn())
+        wait_for_turn(lambda _: self._freshen(barrier=barrier), self.deadline.limits, self.deadline.for_turn())
         try:
             view = self._view = self._node.views.borrow(self, self._content, self._pragmas)
             if view.content is not self._content:

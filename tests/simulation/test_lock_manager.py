@@ -9,6 +9,7 @@ import pytest
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway.retried_ids import RetriedIds
 from django_raftsqlite.node.rows import lock_table
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import ignored_locks
 
 from .scripted import scripted
@@ -175,3 +176,27 @@ def test_a_statement_sees_its_rows_last_write_although_the_leader_has_forgotten_
         late = cluster.begin(cluster.second, ask_late)
         cluster.let_pass(0.1)
         assert results(cluster, cluster.begin(cluster.third, atomic(cluster, FIRST)), late) == [[101], [102]]
+
+
+@pytest.mark.parametrize(
+    ("before", "sql", "rows"),
+    [
+        (FIRST, "UPDATE account SET balance = balance + 1 WHERE id = ?", [(0, 102)]),
+        (FIRST, f"SELECT id, balance FROM account WHERE id = ? {FOR_UPDATE}", [(0, 101)]),
+        (SECOND, "UPDATE account SET balance = (SELECT max(balance) FROM account) WHERE id = ?", [(0, 101)]),
+        ("DELETE FROM account WHERE id = 0", "INSERT INTO account VALUES (?, 5)", [(0, 5)]),
+        ("INSERT INTO created VALUES (0, 'new')", f"SELECT name FROM created WHERE id = ? {FOR_UPDATE}", [("new",)]),
+        ("INSERT INTO counter VALUES (1, 0, '')", f"SELECT k FROM counter WHERE n = ? {FOR_UPDATE}", [(0,), (1,)]),
+    ],
+)
+def test_a_locking_statement_on_a_lagging_node_sees_every_acknowledged_write(before, sql, rows):
+    def act(connection):
+        connection.read_committed = True
+        connection.execute("BEGIN")
+        return (
+            connection.execute(sql, (0,)).fetchall() or connection.execute("SELECT * FROM account LIMIT 1").fetchall()
+        )
+
+    with scripted() as cluster, mock.patch.object(cluster.third, "apply_seconds", lambda: 0.3):
+        cluster.do(cluster.first, atomic(cluster, before))
+        assert cluster.do(cluster.third, act).result == rows

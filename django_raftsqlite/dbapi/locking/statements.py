@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from itertools import compress, islice
 
 from ...exceptions import LeaseTimeout
@@ -11,8 +13,9 @@ from ...sqlite.entry import Candidates, Footprint, NewIds, Result, Row, RowLock,
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import PROBE, WHOLE
 from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
-from ...sqlite.text import traits
+from ...sqlite.text import MAX_CACHED_LENGTH, traits
 from ...sqlite.trial.locking import skipping
+from ...sqlite.trial.views import CommittedState
 from .owner import RowLocked, RowLocks
 
 SPARE_ROWS = 16
@@ -22,11 +25,19 @@ PROBED_RUNS = 4
 NEWEST = 2**62
 """The log index of a transaction whose base makes sure that it has seen everything."""
 
+_READS_MORE = re.compile(r"\b(SELECT|FROM|IN|OR|CONFLICT)\b|--|/\*", re.IGNORECASE)
+_BY_KEY = re.compile(
+    r'INSERT INTO (.*)|(?:UPDATE (.*)|SELECT (.*) FROM "?\w+"?) WHERE (?:"\w+"\.)?"?(\w+)"? = \?(?: LIMIT \d+)?'
+    r"(?: /\* raftsqlite: for update \*/)?"
+)
+
 
 class LockingStatement:
     """One statement, with the ``outcome`` of its last dry run and the locks that were ``needed`` for that.
 
     ``ids`` are those that the lock manager has given to the statement, in its ``term``.
+
+    A statement ``needs_barrier`` unless it depends only on the rows that it locks, whose floors make it current.
     """
 
     outcome: Result | StatementError
@@ -36,6 +47,8 @@ class LockingStatement:
         self.needed: Sequence[RowLock] = ()
         self.ids: Ids | None = None
         self.term = 0
+        self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
+        self.needs_barrier = self._key is None
         self._locks = locks
         self._action = Action.NOWAIT if nowait else Action.WAIT
         self._frees = frees  # whether the rows of earlier runs are freed if they no longer match
@@ -61,6 +74,20 @@ class LockingStatement:
     def footprint(self) -> Footprint | None:
         """The footprint of the last run."""
         return self.outcome.footprint if isinstance(self.outcome, Result) else None
+
+    def lacked_barrier(self, committed: CommittedState) -> bool:
+        """Return whether the last run must be repeated, because it may have missed a row that it does not lock."""
+        found = self.footprint
+        if self._key is None or (found is not None and found.quick and not self._key):
+            return False
+        table = (
+            committed.catalog.keys_of(committed.reader, found.rows[0][0])
+            if found and found.quick and found.rows
+            else None
+        )
+        if table is None or table.automatic != self._key:
+            self._key, self.needs_barrier = None, True
+        return self.needs_barrier
 
     def provisional_ids(self) -> NewIds | None:
         """Return the ids that the last run took from a counter, unless the lock manager has given them."""
@@ -141,6 +168,14 @@ class LockingStatement:
         else:
             self._free_unmatched()
         self._locks.send_reductions()
+
+
+@lru_cache(maxsize=512)
+def _only_key(sql: str) -> str | None:
+    """Return the one column by which a statement finds its row, "" for a plain INSERT, and otherwise None."""
+    if (found := _BY_KEY.fullmatch(sql)) is None or _READS_MORE.search(found[1] or found[2] or found[3] or ""):
+        return None
+    return found[4] or ""
 
 
 def _is_among(lock: RowLock, ids: NewIds) -> bool:
