@@ -64,6 +64,15 @@ def news(*followed, name="test"):
     return found
 
 
+def test_transactions_on_a_watched_table_run_side_by_side_and_arrive_in_commit_order(row, elsewhere):
+    with transaction.atomic():
+        last = row.objects.create()
+        assert connection.connection.transaction.session is None, "it needs no write lease"
+        first = elsewhere(transaction.atomic(row.objects.create))
+        row.objects.filter(pk=last.pk).delete()
+    assert news(row) == [("insert", first.pk), ("insert", last.pk), ("delete", last.pk)]
+
+
 def test_the_manual_is_right(monkeypatch):
     monkeypatch.setattr(changes, "follow", partial(follow, timeout=0))
     names = {"index": {0: "stale"}}

@@ -48,7 +48,9 @@ def test_every_figure_is_exposed_with_a_value(database: Any) -> None:
     measured |= {"raftsqlite_certificate_expiry_timestamp_seconds"}  # nor a certificate
     measured |= {f"raftsqlite_drill_{outcome}_timestamp_seconds" for outcome in ("passed", "failed")}
     lacking.remove("raftsqlite_change_follower_lag")  # nothing is watched here
-    assert measured <= lacking <= {*measured, "raftsqlite_last_backup_timestamp_seconds"}
+    assert (
+        measured <= lacking <= {*measured, "raftsqlite_last_backup_timestamp_seconds", "raftsqlite_row_lock_waiters"}
+    )
     assert found[UP][ALIAS] == 1
 
 
