@@ -66,9 +66,9 @@ def news(*followed, name="test"):
 
 def test_transactions_on_a_watched_table_run_side_by_side_and_arrive_in_commit_order(row, elsewhere):
     with transaction.atomic():
-        last = row.objects.create()
+        last = row.objects.create(owner_id=1)
         assert connection.connection.transaction.session is None, "it needs no write lease"
-        first = elsewhere(transaction.atomic(row.objects.create))
+        first = elsewhere(transaction.atomic(lambda: row.objects.create(owner_id=1)))
         row.objects.filter(pk=last.pk).delete()
     assert news(row) == [("insert", first.pk), ("insert", last.pk), ("delete", last.pk)]
 
