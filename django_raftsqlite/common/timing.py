@@ -6,6 +6,8 @@ ROW_LOCK_RENEW_SECONDS = 0.5
 """The time between two renewals of a process's row locks."""
 ROW_LOCK_EXPIRY_SECONDS = 3.75
 """The time without a renewal after which the lock manager revokes row locks, or drops a hint."""
+UNWANTED_LOCK_EXPIRY_SECONDS = 60.0
+"""The same under gevent, where a slow statement stalls the process, as long as nobody wants the rows."""
 MAX_STEP_SECONDS = 0.25
 """The most by which the lock manager's clock advances at once. So no lock expires while the leader itself stalls."""
 GRACE_SECONDS = 1.0

@@ -16,6 +16,7 @@ from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, StepsAside, Urgency, WriteSession
 from ..node.lock_messages import ANY_TABLE, Action, Owner, Reply
+from ..node.start.greenlets import who_replaced_threads
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import EVERYTHING, SHARED
@@ -178,7 +179,8 @@ class CooperativeTransaction(Transaction):
 
     def _describe(self, name: str) -> Owner:
         age, work = monotonic() - self._began, (self._work + self._pending_work) // WORK_UNIT
-        return Owner(name, os.getpid(), *self._thread, age, work, shortened(self._latest), self._lineage or b"")
+        statement, has_greenlets = shortened(self._latest), who_replaced_threads() is not None
+        return Owner(name, os.getpid(), *self._thread, age, work, statement, self._lineage or b"", has_greenlets)
 
     def _add_work(self, rows: int) -> None:
         self._work, self._pending_work = self._work + _STATEMENT_WORK + rows, 0

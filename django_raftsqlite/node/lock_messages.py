@@ -23,6 +23,7 @@ class Owner(NamedTuple):
     """The transaction that owns some row locks. ``name`` is unique, and is never used again after their release.
 
     ``thread_id`` is unique within the process. ``work`` measures what the transaction would lose in a deadlock.
+    A process that ``has_greenlets`` cannot renew its locks during a statement.
     """
 
     name: str
@@ -33,10 +34,11 @@ class Owner(NamedTuple):
     work: int = 0
     statement: str = ""
     lineage: bytes = b""
+    has_greenlets: bool = False
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Owner:
-        return cls._make(_typed(fields, [str, int, str, int, float, int, str, bytes]))
+        return cls._make(_typed(fields, [str, int, str, int, float, int, str, bytes, bool]))
 
 
 class Action(IntEnum):

@@ -210,6 +210,16 @@ def test_rows_stay_held_through_a_stall_of_three_seconds(on_view):
         assert results(cluster, holder, waiter) == [[100, 101], [102]]
 
 
+@pytest.mark.parametrize(("other", "survives"), [(SECOND, True), (FIRST, False)])
+def test_under_gevent_a_long_statement_costs_the_locks_only_if_somebody_wants_them(monkeypatch, other, survives):
+    monkeypatch.setattr("django_raftsqlite.dbapi.cooperative.who_replaced_threads", lambda: "gevent")
+    with scripted() as cluster:
+        holder = hold(cluster, cluster.second, FIRST, 1.0, THIRD)
+        cluster.second.guests[0].stalled_until = cluster.world.now + 10.0
+        assert cluster.do(cluster.third, alone(other)).seconds < 5.0
+        assert isinstance(cluster.end(holder).result, list if survives else TransactionConflict)
+
+
 def test_a_process_that_stalls_delays_only_those_who_want_its_rows():
     with scripted() as cluster:
         hold(cluster, cluster.second, FIRST, CREATE, 6.0)

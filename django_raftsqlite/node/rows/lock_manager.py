@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import count, islice
 from typing import Any
 
-from ...common.timing import ROW_LOCK_EXPIRY_SECONDS
+from ...common.timing import ROW_LOCK_EXPIRY_SECONDS, UNWANTED_LOCK_EXPIRY_SECONDS
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, KEY, LOCKED, PROBE, WHOLE
 from ..lock_messages import EXPIRED, Access, Action, LockAnswer, LockCall, Owner, Reply, Wait
@@ -157,7 +157,7 @@ class LockManager:
 
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
         for lock in islice(call.locks, holder.position, None):
-            if self.table.blockers(lock, holder):
+            if self._first_obstacle(holder, [lock]):
                 self._wait_for(holder, lock)
                 return
             self._add(holder, lock)
@@ -192,7 +192,12 @@ class LockManager:
         self._grant(holder, granted, locks=obstacles)
 
     def _first_obstacle(self, holder: Holder | None, locks: Iterable[RowLock]) -> RowLock | None:
-        return next((lock for lock in locks if self.table.blockers(lock, holder)), None)
+        for lock in locks:
+            if blockers := self.table.blockers(lock, holder):
+                for each in blockers:
+                    each.is_wanted = True
+                return lock
+        return None
 
     def _add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
         if lock.mode != PROBE:
@@ -230,7 +235,7 @@ class LockManager:
         if holder.wanted == lock and holder in self._drains:
             return
         self._stop_waiting(holder)
-        holder.has_waited = True
+        holder.has_waited = holder.is_wanted = True  # others may queue behind it
         self._wait(holder, lock, self._others if lock.key == WHOLE else self._queues.setdefault(lock[:2], {}))
         if lock.key == WHOLE and lock.mode & LOCKED:
             self._drains[holder] = _Drain(self.now, DRAIN_SECONDS)
@@ -334,7 +339,7 @@ class LockManager:
         others = self.table.grants - (holder.grants if holder else 0)
         if not self.table.holders or (access.term, access.others) == (self.term, others):
             return True
-        return self._first_obstacle(holder, access.locks) is None
+        return not any(self.table.blockers(lock, holder) for lock in access.locks)
 
     def refuse(self, access: Access) -> None:
         """Note that a write was refused, so that no copy of it frees the locks with which its owner goes on."""
@@ -425,9 +430,10 @@ class LockManager:
 
     def tick(self) -> None:
         """End silent transactions, deadlocks, and drains that take too long."""
-        oldest = self.now - ROW_LOCK_EXPIRY_SECONDS
-        for name in [name for name, each in (self._hints | self._holders).items() if each.renewed < oldest]:
-            self.revoke(name)
+        for name, each in (self._hints | self._holders).items():
+            is_spared = each.owner.has_greenlets and not (each.is_wanted or each.call or self._others)
+            if self.now - each.renewed > (UNWANTED_LOCK_EXPIRY_SECONDS if is_spared else ROW_LOCK_EXPIRY_SECONDS):
+                self.revoke(name)
         for holder, drain in list(self._drains.items()):
             if holder.call is not None and holder.call.action is Action.DRAIN:
                 self._follow_drain(holder, drain)

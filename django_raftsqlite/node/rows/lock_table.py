@@ -33,6 +33,7 @@ class Holder:
     granted_at: int = 0
     is_confirmed: bool = True  # false while only some of its locks are reported
     is_hint: bool = False
+    is_wanted: bool = False  # whether its locks have been in a request's way
     # Its latest request
     number: int = 0
     call: LockCall | None = None  # until the final answer
