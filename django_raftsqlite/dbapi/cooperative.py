@@ -25,7 +25,7 @@ from ..sqlite.text import shortened, traits
 from ..sqlite.trial.locking import RECORD_ALL_ROWS
 from .locking.owner import RowLocked, RowLocks, still_locked
 from .locking.statements import NEWEST, LockingStatement
-from .locking.upgrade import begin_without_old_locks
+from .locking.upgrade import begin_without_old_locks, is_locked_by
 from .locking.write_set import TOO_LARGE
 from .pinning import Pins
 from .reading import Readers
@@ -95,6 +95,8 @@ class CooperativeTransaction(Transaction):
         self._own_locks: RowLocks | None = None
         self._parents: dict[RowLock, None] = {}
         self._checks_locks = self._awaits_all_locks = False  # in the present session
+        self._old_jobs: list[Any] = []  # the records of the jobs that members of release 0.8.0 run
+        self._met_old_job = False
 
     @property
     def _steps_aside_soon(self) -> bool:
@@ -108,10 +110,13 @@ class CooperativeTransaction(Transaction):
     def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
         begin = partial(super()._request_turn, timeout, nowait=nowait)
         if self._has_lock_manager():
-            session = begin()
+            session, self._old_jobs = begin(), []
         else:
-            session = begin_without_old_locks(self._node, begin, self._describe(self._id), self.deadline.for_rows())
-        self._checks_locks = session.meets_locks or self.policy.locks_rows
+            owner, until, passes = self._describe(self._id), self.deadline.for_rows(), not self._met_old_job
+            session, self._old_jobs = begin_without_old_locks(
+                self._node, begin, owner, until, passes_jobs=passes and not (self.policy.exclusive and self._patient)
+            )
+        self._checks_locks = session.meets_locks or self.policy.locks_rows or bool(self._old_jobs)
         try:
             if self._checks_locks or self._own_locks is not None:
                 self._begin_locking(session)
@@ -203,6 +208,9 @@ class CooperativeTransaction(Transaction):
             if run.lock(NEWEST):
                 references = run.footprint.references if run.footprint else ()
                 self._parents |= {RowLock(table, key, SHARED): None for *_, table, key in references if key}
+                if any(is_locked_by(job, lock) for job in self._old_jobs for lock in (*run.needed, *self._parents)):
+                    self._met_old_job = True
+                    raise RowLocked((), "a member of an older release")
                 return run.outcome
 
     def _dry_run(self, session: WriteSession, statement: Statement, *, all_rows: bool = False) -> Result:
@@ -218,7 +226,7 @@ class CooperativeTransaction(Transaction):
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if monotonic() >= self.deadline.for_rows():
             raise still_locked(blocked.by)
-        keeps_rows = self.policy.locks_rows or self._latest == "COMMIT"
+        keeps_rows = (self.policy.locks_rows or self._latest == "COMMIT") and not self._old_jobs
         with suppress(LeaseLost, HostLost):
             session.step_aside()
             self._end_turn(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
@@ -304,7 +312,7 @@ class CooperativeTransaction(Transaction):
             return "it has changed the schema"
         if not self._script.repeatable:
             return f"{TOO_LARGE}, or it has used a table or function of one connection"
-        if self.policy.locks_rows and not self._has_lock_manager():
+        if self.policy.locks_rows and not (self._steps_aside_soon or self._has_lock_manager()):
             return "a member still runs an older release"
         return "it runs in a test case" if self._must_stay() else ""
 

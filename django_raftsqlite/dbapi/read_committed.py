@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import pairwise
+from math import inf
 from typing import Any
 
 import apsw
@@ -14,7 +15,17 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import is_interruption
 from ..exceptions import HostLost, LeaseTimeout, OperationalError, TransactionConflict, Unavailable
-from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, NeedsTrial, Urgency, WriteSession
+from ..node.api import (
+    MAX_PAUSE_SECONDS,
+    Author,
+    Conflict,
+    LeaseLost,
+    Moved,
+    NeedsTrial,
+    StepsAside,
+    Urgency,
+    WriteSession,
+)
 from ..node.lock_messages import MAX_LOCKS
 from ..sqlite.entry import Footprint, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -30,6 +41,7 @@ from .locking import write_set
 from .locking.owner import RowLocked, rolled_back
 from .locking.pace import Pace
 from .locking.statements import LockingStatement
+from .locking.upgrade import JOB_SECONDS
 from .locking.write_set import Write, WriteSet
 from .pinning import has_automatic_ids
 from .transaction import not_in_time, savepoint_statement
@@ -51,7 +63,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
     view, or is so long that its replays take much of its time. It yields the lease when it idles or must wait.
 
     Until its first write, it is just its base class. So it stays if it keeps the lease from that write on: after
-    ``keep_turn()``, in a test case, and while the cluster has no lock manager.
+    ``keep_turn()``, in a test case, and while the cluster has no lock manager. In the last case, a long job
+    goes on as a serializable concurrent transaction.
 
     The watcher's thread may yield the lease while a SELECT runs on a reader. So the write set has its own mutex.
     """
@@ -69,6 +82,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         # What has run on scratch since the locks were last reported
         self._is_replayed = self._is_unreported = False
         self._applied = 0
+        self._yields_from = inf
 
     @property
     def has_write_set(self) -> bool:
@@ -85,8 +99,10 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if self.is_writing:
             return
         if not self.runs_side_by_side:
+            would_yield = self._steps_aside_soon and not self._must_stay()
             self.lock()
             super().write(pragmas, **options)
+            self._yields_from = monotonic() + JOB_SECONDS if would_yield else inf
             return
         self._close_snapshot()
         self._pragmas, self._reason, self._caller = dict(pragmas), options["reason"], caller()
@@ -117,6 +133,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def execute(self, sql: str, parameters: Parameters, *, writes: bool, **options: Any) -> Result:
         if not self._has_write_set:
+            if monotonic() > self._yields_from and not self.policy.exclusive:
+                self._yields_from = inf
+                self._follow(self.policy._replace(steps_aside=StepsAside.SOON), self._allowance)
             return super().execute(sql, parameters, writes=writes, **options)
         counts, nowait = options.get("counts"), options.get("nowait", False)
         with self._mutex:

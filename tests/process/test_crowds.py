@@ -89,6 +89,8 @@ def test_a_member_of_the_previous_release_and_a_new_one_wait_for_each_others_row
     hold(holder)
     purchases = [buy(cluster[buyer % 3].worker, buyer) for buyer in range(9)]
     assert not wait(purchases, LEASE_MS / 1000 + 1).done  # only renewals keep the locks for so long
+    if holder is older:  # which is a long job by now, so only those wait who want its row
+        newer.call("atomically", queries=["INSERT INTO purchase (buyer) VALUES (-1)"])
     holder.call("commit", "holder")
     assert sorted(each.result(scaled(30)) for each in purchases) == [[[sold]] for sold in range(1, 10)]
     verify(newer)

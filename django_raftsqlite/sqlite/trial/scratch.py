@@ -10,7 +10,7 @@ import apsw
 
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
-from ...common.protocols import COUNTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
+from ...common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import Connection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -20,7 +20,7 @@ from ..file import wal
 from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import PUBLISH
+from ..replay.row_locks import PUBLISH, read_holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
@@ -122,7 +122,7 @@ class Scratch:
     def record(self, *, takes_locks: bool = False, meets_locks: bool = False) -> None:
         """Record the changed rows of the transaction just begun. If it takes or meets locks, give it footprints."""
         self._takes_locks = takes_locks
-        if takes_locks or meets_locks:
+        if takes_locks or meets_locks or (self._protocol < LOCK_MANAGER_SINCE and read_holders(self._connection)):
             self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
         self._records = self._protocol >= SEEN_SINCE
         compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
