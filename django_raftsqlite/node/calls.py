@@ -153,11 +153,8 @@ class Calls:
         return client.term, [(owner.name, lost) for owner in decoded if (lost := client.lost(owner.name))]
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
-        pending, left, ends = (
-            PendingCall(LockCall.decode(call)),
-            self._serving.countdown(timeout),
-            monotonic() + patience,
-        )
+        pending = PendingCall(LockCall.decode(call))
+        left, ends = self._serving.countdown(timeout), monotonic() + patience
         on_interruption(pending.give_up)
         if not self._driver.call(self._leader_client.lock_rows, pending):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import Any
 
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
@@ -24,18 +25,7 @@ from ..exceptions import (
     OperationalError,
     Unavailable,
 )
-from ..sqlite.entry import (
-    Base,
-    Fence,
-    ItemKind,
-    Outcome,
-    Preconditions,
-    RequestId,
-    RowClaimChange,
-    Statements,
-    Status,
-    Transaction,
-)
+from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, Conflict, NodeConfig
@@ -180,16 +170,12 @@ class RequestSender:
         base: Base | None,
         pragmas: Mapping[str, int],
         *,
-        solo: bool,
-        definitions: int | None = None,
-        groups: Sequence[int] = (),
         fences: Sequence[Fence] = (),
-        row_claim: RowClaimChange | None = None,
-        preconditions: Preconditions | None = None,
+        **fields: Any,
     ) -> Encode:
         """Return a function that encodes a transaction, given the request id that :meth:`settle` assigns later.
 
-        The function raises DataError if the transaction is too large.
+        ``fields`` are the Transaction's other fields. The function raises DataError if the transaction is too large.
         """
         if self._fences:
             self._need_locks()
@@ -197,19 +183,7 @@ class RequestSender:
 
         def encode(request: RequestId, low_water: int) -> Encoded:
             limit = self._config.max_transaction_bytes
-            transaction = Transaction(
-                request,
-                low_water,
-                statements,
-                base,
-                pragmas,
-                solo,
-                definitions,
-                groups,
-                fences,
-                row_claim,
-                preconditions,
-            )
+            transaction = Transaction(request, low_water, statements, base, pragmas, fences=fences, **fields)
             try:
                 return encode_pieces(transaction, limit=limit)
             except TransactionTooLarge as error:

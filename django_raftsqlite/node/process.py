@@ -10,7 +10,7 @@ from typing import Any
 
 from ..common.clock import boottime, monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
-from ..sqlite.entry import Answer, Base, Fence, Preconditions, Result, RowClaimChange, Statement
+from ..sqlite.entry import Answer, Base, Fence, Preconditions, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
@@ -410,21 +410,12 @@ class Session:
         *,
         timeout: float,
         fences: Sequence[Fence] = (),
-        row_claim: RowClaimChange | None = None,
         access: Access = ANY_TABLE,
-        preconditions: Preconditions | None = None,
+        **fields: Any,
     ) -> None:
         session, pragmas = self._session, self._pragmas
         solo = pragmas.get("foreign_keys", 1) == 0
-        encode = self._request_sender.encoder(
-            statements,
-            session.base,
-            pragmas,
-            solo=solo,
-            fences=fences,
-            row_claim=row_claim,
-            preconditions=preconditions,
-        )
+        encode = self._request_sender.encoder(statements, session.base, pragmas, solo=solo, fences=fences, **fields)
         try:
             self._request_sender.settle(
                 encode, solo=solo, deadline=monotonic() + timeout, session=session, fenced=bool(fences), access=access
