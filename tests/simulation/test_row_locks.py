@@ -374,6 +374,20 @@ def test_transactions_are_immediate_until_all_members_have_the_lock_manager():
         assert waits == [2, 2, 0]
 
 
+def test_a_long_job_lets_others_pass_during_an_upgrade_and_commits_after_it():
+    with scripted(upgrade=True) as cluster:
+        cluster.second.restart_upgraded()
+        cluster.let_pass(3.0)
+        job = cluster.begin(cluster.second, atomic(cluster, *[CREATE, 0.5] * 30), cluster.guest(cluster.second))
+        cluster.let_pass(4.0)
+        for machine in (cluster.third, cluster.first):
+            assert cluster.do(machine, alone(CREATE)).seconds < 0.5
+            machine.restart_upgraded()
+            cluster.let_pass(4.0)
+        assert cluster.do(cluster.third, atomic(cluster, CREATE)).seconds < 0.5 and not job.over
+        assert len(cluster.end(job).result) == 30
+
+
 def test_nowait_gives_up_after_timeout_if_another_transaction_keeps_the_write_lease():
     with scripted(timeout=1.0) as cluster:
         cluster.begin(cluster.second, atomic(cluster, FIRST, 3.0, mode="IMMEDIATE"))

@@ -155,6 +155,7 @@ class RowLocks:
         action: Action = Action.WAIT,
         ids: Sequence[Ids] = (),
         on_wait: Callable[[], object] | None = None,
+        applied: int = 0,
     ) -> LockAnswer:
         """Take some locks in their order, and then some ``ids``. ``on_wait`` is called before a long wait.
 
@@ -165,7 +166,7 @@ class RowLocks:
             asked, action = list(filter(self.may_be_held, wanted)) if self._others else [], Action.NOWAIT
         answer, floor = _FREE, 0
         for piece, is_last in _pieces(asked) if asked or ids else ():
-            answer = self._call(action, piece, on_wait, ids=ids if is_last else ())
+            answer = self._call(action, piece, on_wait, ids=ids if is_last else (), applied=applied)
             if answer.reply is Reply.LOCKED:
                 raise RowLocked(wanted, answer.text)
             floor = max(floor, answer.floor)
@@ -393,7 +394,7 @@ class RowLocks:
         with self._mutex:
             if answer.term < max(self._reporting, self._term):
                 return False
-            for table, lowest, size in call.ids:
+            for table, lowest, size in call.ids if answer.first_id else ():
                 first = answer.first_id if size else lowest
                 self._next_ids[table] = first + size
                 locks += [RowLock(table, key, LOCKED | CHANGED) for key in range(first, first + size)]

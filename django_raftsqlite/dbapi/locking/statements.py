@@ -122,8 +122,8 @@ class LockingStatement:
         self._free_unmatched()
         wanted = Ids(used.table, used.first, used.last - used.first + 1)
         locks = [lock for lock in self.needed if not _is_among(lock, used)]
-        answer = self._locks.acquire(locks, self._action, [wanted], on_wait)
-        self.ids, self.term = wanted._replace(first=answer.first_id), answer.term
+        answer = self._locks.acquire(locks, self._action, [wanted], on_wait, applied)
+        self.ids, self.term = wanted._replace(first=answer.first_id) if answer.first_id else None, answer.term
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
         return answer.floor <= applied
 

@@ -167,7 +167,10 @@ class LockManager:
             first = max(lowest, self.counters.get(table, 0))
             rows = [RowLock(table, key, LOCKED | CHANGED) for key in range(first, first + size)]
             if found := self._first_obstacle(holder, rows):
-                self._wait_for(holder, found)
+                if call.applied < self.table.floor(SEQUENCES):  # the stored counter may have passed these ids
+                    self._grant(holder, [*granted, SEQUENCES])
+                else:
+                    self._wait_for(holder, found)
                 return
             for lock in rows:
                 self._add(holder, lock)
