@@ -736,7 +736,7 @@ def test_a_process_with_other_code_than_its_host_is_refused_and_told_both_versio
 ) -> None:
     stranger = ["hello", wire.PROTOCOL, __version__, 1]
     stranger[1 if what == "PROTOCOL" else 2] = "0.0.1"
-    with socketpath.connect(hosted.config.folder, 5) as sock:
+    with socketpath.connect(hosted.config.folder) as sock:
         wire.send(sock, stranger)
         answer = wire.receive(sock, time.monotonic() + 20)
     error = wire.decode_error(answer)

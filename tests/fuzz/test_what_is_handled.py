@@ -102,7 +102,7 @@ def node(tmp_path: Path) -> Any:
 def hello(config: NodeConfig) -> socket.socket:
     from django_raftsqlite import __version__
 
-    sock = socketpath.connect(config.folder, 5.0)
+    sock = socketpath.connect(config.folder)
     wire.send(sock, ["hello", wire.PROTOCOL, __version__, 0])
     assert wire.receive(sock, time.monotonic() + 10)[0] == "ok"
     return sock
@@ -142,11 +142,11 @@ def test_a_host_serves_on_whatever_an_attached_process_says(
         kind = chance.choice(["raw", "before", *VERBS, *VERBS])
         said[kind] += 1
         if kind == "raw":
-            with socketpath.connect(node.config.folder, 5.0) as sock:
+            with socketpath.connect(node.config.folder) as sock:
                 sock.sendall(chance.randbytes(chance.randrange(1, 40)))
             continue
         if kind == "before":
-            with socketpath.connect(node.config.folder, 5.0) as sock:
+            with socketpath.connect(node.config.folder) as sock:
                 tell(sock, damaged(chance, ["hello", wire.PROTOCOL, "0.1", 0]))
             continue
         with hello(node.config) as sock:
@@ -187,7 +187,7 @@ def tell(sock: socket.socket, message: Any) -> None:
 def test_a_stranger_to_the_protocol_makes_the_host_keep_no_memory(node: ProcessNode) -> None:
     """Before the hello, a length beyond that of any hello ends the connection, before the rest of it has come."""
     for length in (2**32 - 1, 2**30, 2**20):
-        with socketpath.connect(node.config.folder, 5.0) as sock:
+        with socketpath.connect(node.config.folder) as sock:
             sock.settimeout(10.0)
             sock.sendall(struct.pack(">I", length) + b"x")
             with contextlib.suppress(ConnectionResetError):  # what was sent and not read

@@ -127,6 +127,7 @@ def test_a_write_whose_entry_a_snapshot_skipped_succeeds_exactly_once(
     victim = rng.choice(cluster.followers())
     leader = cluster.wait_leader()
     assert victim.worker is not None
+    victim.worker.call("create", text="registers the process, which needs an answer")
     victim.worker.call("begin", "one")
     victim.worker.call("create", "one", text="a transaction")
     for node in cluster:
