@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.dbapi import read_committed
+from django_raftsqlite.dbapi.locking import pace
 from django_raftsqlite.dbapi.locking.write_set import WriteSet
 from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
 
@@ -16,8 +17,8 @@ from .test_longest_waits import keep_the_turn
 from .test_row_locks import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy
 
 RETURN_SECONDS = 0.2
-CYCLE_SECONDS = 3 * RETURN_SECONDS + 0.3
-"""The time from one pause to the next: the return, twice as much work, and the pause."""
+CYCLE_SECONDS = RETURN_SECONDS + pace.WAIT_SECONDS + pace.DOUBLED_WORK_SECONDS
+"""The time from one pause to the next: the return, and the work that pays for it."""
 
 
 @contextmanager
