@@ -335,7 +335,7 @@ def test_guests_of_a_host_that_stands_still_are_told_which_process_it_is(new_clu
     node = new_cluster(1, apply_timeout=scaled(2))[0]  # at read committed, a write may wait that much longer
     node.start()
     node.call("migrate", wait=60)
-    node.call("open_accounts", number=1)
+    node.call("open_accounts", number=2)
     guest = node.attach()
     guest.call("create", text="before")
     guest.call("count", text="before")  # only a process's first current read needs the host
@@ -345,7 +345,7 @@ def test_guests_of_a_host_that_stands_still_are_told_which_process_it_is(new_clu
     node.worker.pause()
     asked = {
         "create": guest.send("create", text="meanwhile"),
-        "statement": guest.send("lock_account", session="transaction", name="account 0"),
+        "statement": guest.send("lock_account", session="transaction", name="account 1"),
         "leader's read": guest.send("count", session="reader", text="before", level="leader"),
     }
     kinds = {what: error_of(answer) for what, answer in asked.items()}

@@ -32,7 +32,8 @@ def test_an_old_disk_image_erases_nothing_on_a_member_with_newer_data() -> None:
 
 
 def test_an_old_disk_image_erases_nothing_on_a_member_whose_log_starts_later() -> None:
-    part(log_entries=10, since=60)
+    for since in (60, 80, 100):  # after a split vote, the terms alone tell the histories apart
+        part(log_entries=10, since=since)
 
 
 def test_an_old_disk_image_erases_nothing_after_an_early_meeting_with_a_newcomer() -> None:
