@@ -216,6 +216,7 @@ class Machine:
         self._python = folder / "venv" / "bin" / "python"
         self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
         self._processes: list[subprocess.Popen[bytes]] = []
+        self.failures: list[str] = []  # the requests that the web server answered with an error
         (self._port,) = free_ports(1)
         for name, text in {**PROJECT, "options.json": json.dumps(options), "log": ""}.items():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -287,6 +288,7 @@ class Machine:
         try:
             connection.request(method, path)
             response = connection.getresponse()
+            self.failures += [path] * (response.status != 200)
             return json.load(response) if response.status == 200 else None
         except (OSError, HTTPException, ValueError):
             return None
