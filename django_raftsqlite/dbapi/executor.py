@@ -748,7 +748,9 @@ class Executor:
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
-        if freshness is not LOCAL and barrier:
+        if freshness.level == "current" and not barrier:
+            self._node.await_current(timeout=self.timeout, may_lag=True)
+        elif freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)
 
     def _catch_up_with(self, seen: Base) -> bool:

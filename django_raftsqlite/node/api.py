@@ -547,8 +547,11 @@ class Node(Protocol):
         This is ReadIndex (Raft thesis 6.4). Raises Unavailable, HostLost.
         """
 
-    def await_current(self, *, timeout: float) -> None:
-        """Wait until this node has every write that anybody can have seen. Raises like :meth:`read_barrier`."""
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
+        """Wait until this node has every write that anybody can have seen. Raises like :meth:`read_barrier`.
+
+        A read that ``may_lag`` waits for the floors of its row locks instead, and needs only the newest leader.
+        """
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.

@@ -46,7 +46,7 @@ from .log.retention import Upkeep
 from .messages import Outcomes
 from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
-from .reads.visibility import Visibility
+from .reads.visibility import STALL_SECONDS, Visibility
 from .requests import OriginClosed, PendingRequest, Request, Requests
 from .rows.lock_client import PendingCall
 from .serving import Serving
@@ -382,6 +382,9 @@ class Calls:
             return page.key, began
         hindrance = self._applier.stuck
         self._require_health(may_be_stuck=hindrance is None or self._visibility.may_pass(hindrance.index))
+        needed = page.use()
+        if needed is not None and self._visibility.wait(needed, lambda: began + STALL_SECONDS - boottime()):
+            return page.key, began
         give_up = inf if hindrance is None else monotonic() + STUCK_READ_SECONDS
 
         def wait(index: int, left: Callable[[], float]) -> bool:

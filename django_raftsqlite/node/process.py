@@ -209,8 +209,8 @@ class ProcessNode:
             lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout
         )
 
-    def await_current(self, *, timeout: float) -> None:
-        if self._lease_page.is_current():
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
+        if self._lease_page.is_current(may_lag=may_lag):
             self._backends.note("current_by_lease")
             return
 

@@ -6,8 +6,10 @@ from unittest import mock
 
 import pytest
 
+from django_raftsqlite.dbapi.freshness import Freshness
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway.retried_ids import RetriedIds
+from django_raftsqlite.node.cluster.leader_client import LeaderClient
 from django_raftsqlite.node.rows import lock_table
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import ignored_locks
@@ -33,6 +35,28 @@ def test_a_transaction_that_has_only_locked_fails_if_its_leader_was_deposed():
         cluster.let_pass(3.0)
         cluster.network.heal()
         assert isinstance(cluster.end(holder).result, TransactionConflict)
+
+
+@pytest.mark.parametrize("level", ["current", "local"])
+def test_a_locking_read_by_id_on_a_deposed_leader_returns_no_outdated_row(level):
+    with scripted(timeout=20.0) as cluster:
+        seen = []
+
+        def lock(connection):
+            connection.read_committed, connection._executor._reads = True, lambda: Freshness(level)
+            connection.execute("BEGIN")
+            seen.extend(connection.execute(f"SELECT balance FROM account WHERE id = ? {FOR_UPDATE}", [0]))
+
+        cluster.do(cluster.first, lock)
+        cluster.silence(cluster.first)
+        cluster.first.process.stalled_until = cluster.world.now + 3.0
+        assert cluster.do(cluster.third, alone(FIRST)).result == [101]
+        with mock.patch.object(LeaderClient, "on_view"):  # it has not noticed yet
+            reader = cluster.begin(cluster.first, lock)
+            cluster.let_pass(3.0)
+        cluster.network.heal()
+        cluster.end(reader)
+        assert seen == [(100,), (101,)]
 
 
 def test_apply_refuses_a_write_set_whose_row_the_lock_manager_gave_away():

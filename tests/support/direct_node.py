@@ -211,7 +211,7 @@ class DirectNode:
         self._fail()
         self.barriers += 1
 
-    def await_current(self, *, timeout: float) -> None:
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
         self.read_barrier(timeout=timeout)
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:

@@ -122,6 +122,14 @@ class PageWriter:
         """Whether the lease is valid now."""
         return self._until > -inf and boottime() < self._until
 
+    def use(self) -> int | None:
+        """Return the index that a read needs under the lease, and have that renewed; or None without a lease."""
+        with self._mutex:
+            if self._page is None or not self.valid:
+                return None
+            self._page[_USED] = 1
+            return self._needed
+
     def was_used(self) -> bool:
         """Return whether a process has read under the lease since the last call."""
         with self._mutex:
@@ -158,8 +166,11 @@ class PageReader:
         self._folder = folder
         self._trusted: _Trusted | None = None
 
-    def is_current(self) -> bool:
-        """Return whether the lease proves that the node has applied every entry committed before this call."""
+    def is_current(self, *, may_lag: bool = False) -> bool:
+        """Return whether the lease proves that the node has applied every entry committed before this call.
+
+        If the node ``may_lag``, the lease need only prove that no newer leader has committed anything.
+        """
         trusted = self._trusted
         if trusted is None:
             return False
@@ -168,7 +179,7 @@ class PageReader:
         if key != trusted.key or zlib.crc32(data[:-4]) != int.from_bytes(data[-4:]):
             return False
         # The clock is read last, so that a pause of this process can only make the lease seem shorter.
-        if applied < needed or boottime() + trusted.ahead >= until:
+        if (applied < needed and not may_lag) or boottime() + trusted.ahead >= until:
             return False
         if until == inf and boottime() - trusted.mapped_at > LEASE_MS / 1000:
             # The next host could not end this lease if the file had been deleted or moved.

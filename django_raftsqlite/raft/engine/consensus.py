@@ -475,9 +475,9 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return soonest
 
     def _due(self, peer: str, *, entries: bool) -> float:
-        """Return the time of the next message to ``peer``. Commits wait for a holder, so it gets entries at once."""
+        """Return the time of the next message to ``peer``. A read lease's holder gets all messages at once."""
         due = self._pace.due(peer, self._progress[peer], entries=entries)
-        return -inf if due > -inf and entries and self.holders.holds(self.members.by_address[peer]) else due
+        return -inf if due > -inf and self.holders.holds(self.members.by_address[peer]) else due
 
     def replied(self, peer: str, message: dict[str, Any]) -> None:
         """Handle a follower's reply to append_entries: update the follower's flow control, and send more entries.
