@@ -16,9 +16,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from ..common.encryption import NO_KEY
-from ..dbapi.freshness import Freshness
+from ..dbapi.freshness import Freshness, Level
 from ..node.api import NodeConfig
 from ..signals import Sender
+from . import sql, values
 from .archive import read_archive, read_backup_key
 from .environment import environment_variable, is_hosting_command, is_short_lived, merge_environment
 from .following import Databases, complete, follow, read_follows
@@ -27,29 +28,6 @@ from .members import LOCALHOST, read_discovery, read_join, read_learner, read_me
 from .paths import read_mode, read_name
 from .purposes import holds_cache
 from .security import check_security, read_credentials
-from .sql import (
-    check_skipped_migrations,
-    read_collation,
-    read_compatibility,
-    read_init_commands,
-    read_isolation_level,
-    read_level,
-    read_registrars,
-    read_round_decimals,
-    read_transaction_mode,
-)
-from .values import (
-    read_bytes,
-    read_entries,
-    read_group,
-    read_host,
-    read_on_divergence,
-    read_page_size,
-    read_priority,
-    read_readmit,
-    read_seconds,
-    read_zone,
-)
 
 # A key of our own in a settings dictionary; Django's copies of it (threads, test workers) carry it along.
 TEST = "_RAFTSQLITE_TEST"
@@ -133,8 +111,8 @@ def _read_own(given: Given) -> Configuration:
         # hold its transaction for minutes.
         address, peers, join, secret, second_secret, tls = LOCALHOST, (LOCALHOST,), (), None, None, None
         discovery = None
-    lease_timeout = read_seconds(given, "lease_timeout")
-    name, timeout = read_name(given), read_seconds(given, "timeout")
+    lease_timeout = values.read_seconds(given, "lease_timeout")
+    name, timeout = read_name(given), values.read_seconds(given, "timeout")
     node = NodeConfig(
         name=name,
         address=address,
@@ -142,22 +120,22 @@ def _read_own(given: Given) -> Configuration:
         secret=secret,
         tls=tls,
         timeout=timeout,
-        election_timeout=read_seconds(given, "election_timeout"),
+        election_timeout=values.read_seconds(given, "election_timeout"),
         fixed_election_timeout=given.option("election_timeout") is not None,
-        apply_timeout=read_seconds(given, "apply_timeout"),
-        max_transaction_bytes=read_bytes(given, "max_transaction_bytes"),
-        wal_limit=read_bytes(given, "wal_limit"),
-        page_size=read_page_size(given),
-        log_entries=read_entries(given, "log_entries"),
-        log_bytes=read_bytes(given, "log_bytes"),
-        snapshot_rate=read_bytes(given, "snapshot_rate"),
+        apply_timeout=values.read_seconds(given, "apply_timeout"),
+        max_transaction_bytes=values.read_bytes(given, "max_transaction_bytes"),
+        wal_limit=values.read_bytes(given, "wal_limit"),
+        page_size=values.read_page_size(given),
+        log_entries=values.read_entries(given, "log_entries"),
+        log_bytes=values.read_bytes(given, "log_bytes"),
+        snapshot_rate=values.read_bytes(given, "snapshot_rate"),
         lease_timeout=None if testing else lease_timeout,
         fixed_lease_timeout=given.option("lease_timeout") is not None,
         mode=read_mode(given),
-        host=True if testing else read_host(given) or is_hosting_command(sys.argv),
+        host=True if testing else values.read_host(given) or is_hosting_command(sys.argv),
         durable=not testing,
-        registrars=read_registrars(given),
-        on_divergence=read_on_divergence(given),
+        registrars=sql.read_registrars(given),
+        on_divergence=values.read_on_divergence(given),
         archive=None if testing else read_archive(given),
         backup_key=NO_KEY if testing else read_backup_key(given),
         observers=() if testing else (Sender(given.alias),),
@@ -165,29 +143,30 @@ def _read_own(given: Given) -> Configuration:
         join=join,
         learner=learner and not testing,
         discovery=discovery,
-        readmit=read_readmit(given),
-        group=read_group(given),
-        priority=read_priority(given),
-        zone=read_zone(given),
+        readmit=values.read_readmit(given),
+        group=values.read_group(given),
+        priority=values.read_priority(given),
+        zone=values.read_zone(given),
         holds_cache=holds_cache(given.alias),
         second_secret=second_secret,
         founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
     )
-    max_staleness = read_seconds(given, "max_staleness")
-    compatibility = read_compatibility(given)
-    check_skipped_migrations(given, compatibility)
+    max_staleness = values.read_seconds(given, "max_staleness")
+    compatibility = sql.read_compatibility(given)
+    sql.check_skipped_migrations(given, compatibility)
     default_isolation = "read committed" if compatibility == "postgresql" else "serializable"
-    read_committed = read_isolation_level(given, default_isolation) == "read committed"
-    level = read_level(given, "current" if compatibility == "postgresql" else "leader" if read_committed else "local")
+    read_committed = sql.read_isolation_level(given, default_isolation) == "read committed"
+    default_level: Level = "current" if compatibility == "postgresql" else "leader" if read_committed else "local"
+    reports_slow = given.option("slow_statement") is not None
     return Configuration(
         node,
-        Freshness(level, max_staleness),
-        read_transaction_mode(given) or ("CONCURRENT" if read_committed else None),
-        read_init_commands(given),
+        Freshness(sql.read_level(given, default_level), max_staleness),
+        sql.read_transaction_mode(given) or ("CONCURRENT" if read_committed else None),
+        sql.read_init_commands(given),
         tuple(secrets.files) if secrets else (),
-        slow_statement=None if given.option("slow_statement") is None else read_seconds(given, "slow_statement"),
+        slow_statement=values.read_seconds(given, "slow_statement") if reports_slow else None,
         read_committed=read_committed,
         compatibility=compatibility,
-        round_decimals=read_round_decimals(given),
-        collation=read_collation(given, compatibility),
+        round_decimals=sql.read_round_decimals(given),
+        collation=sql.read_collation(given, compatibility),
     )

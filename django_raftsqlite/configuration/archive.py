@@ -39,30 +39,20 @@ def read_archive(given: Given) -> ArchiveConfig | None:
     interval, hold = archive.get("interval", INTERVAL_SECONDS), archive.get("hold", HOLD)
     least, most = INTERVALS
     if unknown:
-        given.problem(
-            "E005", "archive", f"has the unknown key {unknown[0]!r}.{suggest(str(unknown[0]), KEYS)}", advice
-        )
+        where, fault = "", f"has the unknown key {unknown[0]!r}.{suggest(str(unknown[0]), KEYS)}"
     elif storage is None:
-        given.problem("E005", '["OPTIONS"]["archive"]["storage"]', "is missing.", advice)
+        where, fault = '["storage"]', "is missing."
     elif not isinstance(storage, str) or storage not in settings.STORAGES:
-        known = listed(settings.STORAGES)
-        given.problem("E005", '["OPTIONS"]["archive"]["storage"]', f"is {storage!r}; STORAGES has {known}.", advice)
+        where, fault = '["storage"]', f"is {storage!r}; STORAGES has {listed(settings.STORAGES)}."
     elif isinstance(interval, bool) or not isinstance(interval, int | float) or not least <= interval <= most:
-        given.problem(
-            "E005",
-            '["OPTIONS"]["archive"]["interval"]',
-            f"is {interval!r}.",
-            f"Write a number of seconds from {least:g} to {most:g}, such as {INTERVAL_SECONDS:g}.",
-        )
+        where, fault = '["interval"]', f"is {interval!r}."
+        advice = f"Write a number of seconds from {least:g} to {most:g}, such as {INTERVAL_SECONDS:g}."
     elif isinstance(hold, bool) or not isinstance(hold, int) or hold < 0:
-        given.problem(
-            "E005",
-            '["OPTIONS"]["archive"]["hold"]',
-            f"is {hold!r}.",
-            f"Write a number of bytes, 0 or more, such as {HOLD}.",
-        )
+        where, fault = '["hold"]', f"is {hold!r}."
+        advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
         return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold)
+    given.problem("E005", f'["OPTIONS"]["archive"]{where}', fault, advice)
     return None
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlsplit
 
-from ..common.addresses import is_loopback, parse_address
+from ..common.addresses import is_loopback, parse_address, split_address
 from ..common.wording import suggest
 
 SCHEMES = ("dns://", "dns+srv://")
@@ -172,7 +172,7 @@ def _addresses(url: str, place: str, node: str, example: str) -> Addresses:
     name, port = parsed
     if _ip(name) is not None:
         raise Misspelt(f"is {url!r}: {name} is an IP address, so there is nothing to look up.", example)
-    host, own_port = _split(node)
+    host, own_port = split_address(node)
     own = _ip(host)
     if own is None:
         raise Misspelt(
@@ -197,7 +197,7 @@ def _services(url: str, name: str, node: str, server: str | None, example: str) 
     fault = parse_address(f"{name}:1")
     if isinstance(fault, str):
         raise Misspelt(f"is {url!r}: {fault}.", example)
-    host, _ = _split(node)
+    host, _ = split_address(node)
     if host != host.lower().rstrip("."):
         raise Misspelt(
             f'is {url!r}, and "node" is {node!r}: members are identified by their exact addresses, and names from '
@@ -219,12 +219,6 @@ def _server(url: str, text: str) -> tuple[str, int]:
     parsed = parse_address(text)
     if isinstance(parsed, str) or _ip(parsed[0]) is None:
         raise Misspelt(f"is {url!r}: server is {text!r}.", 'Write its IP address, such as "server=127.0.0.1:8600".')
-    return parsed
-
-
-def _split(node: str) -> tuple[str, int]:
-    parsed = parse_address(node)
-    assert isinstance(parsed, tuple), "checked before"
     return parsed
 
 

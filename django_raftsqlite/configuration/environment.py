@@ -62,23 +62,20 @@ def read_environment(alias: str) -> Mapping[str, Any]:
 
 def _parse(variable: str, text: str) -> Mapping[str, Any]:
     example = f"""{variable}='{{"NAME": "/srv/node1/db.sqlite3", "OPTIONS": {{"node": "127.0.0.1:7101"}}}}'"""
+    advice = f"Write an object such as {example}."
     try:
         value = json.loads(text)
     except ValueError as error:
         # Not the text itself: it may hold the secret.
-        raise ImproperlyConfigured(f"{variable} is not JSON ({error}). Write an object such as {example}.") from error
+        raise ImproperlyConfigured(f"{variable} is not JSON ({error}). {advice}") from error
     if not isinstance(value, dict):
-        raise ImproperlyConfigured(f"{variable} holds {kind(value)}. Write an object such as {example}.")
+        raise ImproperlyConfigured(f"{variable} holds {kind(value)}. {advice}")
     for key in value:
         if key not in _SETTINGS:
-            raise ImproperlyConfigured(
-                f"{variable} has the unknown key {key!r}.{suggest(key, _SETTINGS)} Write an object such as {example}."
-            )
+            raise ImproperlyConfigured(f"{variable} has the unknown key {key!r}.{suggest(key, _SETTINGS)} {advice}")
     for key in ("OPTIONS", "TEST"):
         if not isinstance(value.get(key, {}), dict):
-            raise ImproperlyConfigured(
-                f'{variable}: "{key}" is {kind(value[key])}. Write an object such as {example}.'
-            )
+            raise ImproperlyConfigured(f'{variable}: "{key}" is {kind(value[key])}. {advice}')
     return value
 
 

@@ -130,11 +130,11 @@ def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, data
     node = replace(node, backup_key=node.backup_key or first.backup_key)  # also with an archive of its own, or none
     if first.closed:
         return replace(node, peers=(address,))
-    if (taken := next((each for each in (*first.peers, *first.join) if each == address), None)) is not None:
+    if address in (*first.peers, *first.join):
         given.problem(
             "E003",
             "port_offset",
-            f"is {offset}, which gives this node the address {taken} of a member of {follows!r}.",
+            f"is {offset}, which gives this node the address {address} of a member of {follows!r}.",
             f"Write a number that is larger than the distance between the ports of {follows!r}.",
         )
     return replace(node, peers=(), learner=first.learner, discovery=FirstGroup(follows, offset, first))

@@ -31,29 +31,21 @@ def _read_name(given: Given) -> Path:
     name = given.database.get("NAME")
     advice = 'Write the path of this node\'s SQLite file, such as f"{BASE_DIR}/data/db.sqlite3".'
     if not name:
-        given.problem("E002", '["NAME"]', "is empty.", advice)
+        fault = "is empty."
     elif not isinstance(name, str | os.PathLike):
-        given.problem("E002", '["NAME"]', f"is {kind(name)}.", advice)
+        fault = f"is {kind(name)}."
     elif str(name) == ":memory:" or "mode=memory" in str(name):
-        given.problem(
-            "E002",
-            '["NAME"]',
-            f"is {str(name)!r}: a database in memory cannot be replicated or recovered.",
-            advice,
-        )
+        fault = f"is {str(name)!r}: a database in memory cannot be replicated or recovered."
     elif str(name).startswith("file:"):
-        given.problem("E002", '["NAME"]', f"is {str(name)!r}: URIs are not supported.", advice)
+        fault = f"is {str(name)!r}: URIs are not supported."
     elif _is_folder(Path(name)):
-        given.problem("E002", '["NAME"]', f"is {str(name)!r}, which is a directory.", advice)
-    elif not Path(name).absolute().parent.is_dir():
-        given.problem(
-            "E002",
-            '["NAME"]',
-            f"is {str(name)!r}, and the directory {str(Path(name).absolute().parent)!r} does not exist.",
-            "Create that directory, or write the path of a file in one that exists.",
-        )
+        fault = f"is {str(name)!r}, which is a directory."
+    elif not (path := Path(name).absolute()).parent.is_dir():
+        fault = f"is {str(name)!r}, and the directory {str(path.parent)!r} does not exist."
+        advice = "Create that directory, or write the path of a file in one that exists."
     else:
-        return _linked(Path(name).absolute())
+        return _linked(path)
+    given.problem("E002", '["NAME"]', fault, advice)
     return UNNAMED
 
 

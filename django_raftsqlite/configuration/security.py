@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
 from ..common import files
@@ -32,13 +31,11 @@ _TLS_ADVICE = 'Write {"certificate": path, "key": path, "authority": path}, all 
 
 def read_credentials(given: Given) -> tuple[Secrets | None, TLSFiles | None]:
     """Return the secrets and the TLS files; wrong ones count as missing."""
-    secrets, tls = given.option("secret"), given.option("tls")
-    read = None if secrets is None else Secrets(secrets)
-    files = None if tls is None else TLS(tls)
-    for option, found in (("secret", read), ("tls", files)):
-        for fault in () if found is None else found.faults:
-            given.problem("E004", f'["OPTIONS"]["{option}"]{fault.where}', fault.text, fault.advice)
-    return None if read is None or read.faults else read, None if files is None else files.files
+    secret, tls = given.option("secret"), given.option("tls")
+    secrets = None if secret is None else Secrets(given, secret)
+    if given.has_problem("E004"):
+        secrets = None
+    return secrets, None if tls is None else TLS(given, tls).files
 
 
 def check_security(
@@ -71,26 +68,14 @@ def check_security(
                 return
 
 
-@dataclass(frozen=True, slots=True)
-class Fault:
-    """A wrong value: ``where`` it is below the option (``["key"]``, or empty), what was found, what to write instead.
-
-    None of its texts contains a secret, or a part of one.
-    """
-
-    where: str
-    text: str
-    advice: str
-
-
 class Secrets:
     """``OPTIONS["secret"]``: ``found`` has the secrets (one, or two while one replaces the other), ``files`` those
-    that they were read from, ``faults`` what is wrong; without faults, ``found`` is not empty."""
+    that they were read from. Faults are reported to ``given``, and never contain a secret, or a part of one."""
 
-    def __init__(self, value: object) -> None:
+    def __init__(self, given: Given, value: object) -> None:
+        self._given = given
         self.found: list[str] = []
         self.files: list[Path] = []
-        self.faults: list[Fault] = []
         if not isinstance(value, list | tuple):
             self._take("", value)
         elif not 1 <= len(value) <= 2:
@@ -102,7 +87,7 @@ class Secrets:
             self._fault("", "names the same secret twice.", "Write it once, or the new one and the old one.")
 
     def _fault(self, where: str, text: str, advice: str = _HOW) -> None:
-        self.faults.append(Fault(where, text, advice))
+        self._given.problem("E004", f'["OPTIONS"]["secret"]{where}', text, advice)
 
     def _take(self, where: str, value: object) -> None:
         source = ""
@@ -163,11 +148,11 @@ class Secrets:
 
 
 class TLS:
-    """``OPTIONS["tls"]``: ``files``, or None with ``faults``. ``authority`` may be a list: all are believed."""
+    """``OPTIONS["tls"]``: ``files``, or None after a fault. ``authority`` may be a list: all are believed."""
 
-    def __init__(self, value: object) -> None:
+    def __init__(self, given: Given, value: object) -> None:
+        self._given = given
         self.files: TLSFiles | None = None
-        self.faults: list[Fault] = []
         if not isinstance(value, Mapping):
             self._fault("", f"is {kind(value)}.")
             return
@@ -180,7 +165,7 @@ class TLS:
             self.files = TLSFiles(certificate=certificate, key=key_file, authority=authority)
 
     def _fault(self, where: str, text: str, advice: str = _TLS_ADVICE) -> None:
-        self.faults.append(Fault(where, text, advice))
+        self._given.problem("E004", f'["OPTIONS"]["tls"]{where}', text, advice)
 
     def _authorities(self, value: object) -> tuple[Path, ...]:
         if not isinstance(value, list | tuple):

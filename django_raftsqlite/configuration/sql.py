@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3._functions import register  # type: ignore[import-untyped]
@@ -13,11 +13,8 @@ from ..common.wording import kind, listed, suggest
 from ..dbapi.freshness import LEVELS, Level
 from ..postgresql import functions as postgresql_functions
 from ..postgresql.functions import everyday
-from ..sqlite.determinism.functions import Registrar
+from ..sqlite.determinism.functions import FunctionRegistry, Registrar
 from .given import Given
-
-if TYPE_CHECKING:
-    from ..sqlite.determinism.functions import FunctionRegistry
 
 TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
 ISOLATION_LEVELS = ("serializable", "read committed")
@@ -90,7 +87,7 @@ def read_isolation_level(given: Given, default: str) -> str:
     return "serializable"
 
 
-def read_level(given: Given, default: Level = "local") -> Level:
+def read_level(given: Given, default: Level) -> Level:
     """Return the read level outside of any ``with reads(...)``."""
     value = given.option("reads")
     if value is None:
@@ -167,5 +164,4 @@ def load_functions(path: object) -> Registrar:
         raise ImproperlyConfigured(f"it cannot be imported ({error})") from error
     if not callable(function):
         raise ImproperlyConfigured(f"it is a {type(function).__name__}, which cannot be called")
-    registrar: Registrar = function
-    return registrar
+    return cast("Registrar", function)

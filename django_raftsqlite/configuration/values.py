@@ -66,14 +66,9 @@ def read_bytes(given: Given, option: str) -> int:
     """Return a number of bytes within :data:`BYTES`."""
     limits = least, most = BYTES[option]
     lower = f"{least >> 20} MiB" if least >> 20 else f"{least >> 10} KiB"
-    default = DEFAULTS[option]
-    return _read_whole(
-        given,
-        option,
-        limits,
-        f"Write a number of bytes from {least} ({lower}) to {most} ({most >> 30} GiB), such as "
-        f"{default} ({default >> 20} MiB).",
-    )
+    example = f"{DEFAULTS[option]} ({DEFAULTS[option] >> 20} MiB)"
+    advice = f"Write a number of bytes from {least} ({lower}) to {most} ({most >> 30} GiB), such as {example}."
+    return _read_whole(given, option, limits, advice)
 
 
 def read_entries(given: Given, option: str) -> int:
@@ -110,30 +105,20 @@ def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str)
 
 def read_host(given: Given) -> bool:
     """Return whether this process may host the node."""
-    value = given.option("host")
-    default: bool = DEFAULTS["host"]
-    if value is None:
-        return default
-    if not isinstance(value, bool):
-        given.problem(
-            "E005",
-            "host",
-            f"is {value!r}.",
-            "Write True (this process may host the node) or False (it only attaches to one that does).",
-        )
-        return default
-    return value
+    advice = "Write True (this process may host the node) or False (it only attaches to one that does)."
+    return _read_flag(given, "host", advice)
 
 
 def read_readmit(given: Given) -> bool:
     """Return whether the group takes this node back with another disk."""
-    readmit = given.option("readmit")
-    if readmit is None:
-        return True
-    if not isinstance(readmit, bool):
-        given.problem("E005", "readmit", f"is {readmit!r}.", "Write True or False.")
-        return True
-    return readmit
+    return _read_flag(given, "readmit", "Write True or False.")
+
+
+def _read_flag(given: Given, option: str, advice: str) -> bool:
+    value = given.option(option)
+    if not isinstance(value, bool | None):
+        given.problem("E005", option, f"is {value!r}.", advice)
+    return value if isinstance(value, bool) else bool(DEFAULTS[option])
 
 
 def read_priority(given: Given) -> int:
