@@ -15,7 +15,6 @@ from ..node.registry import hosted_status
 from ..node.status_types import NodeStatus
 
 CLOCKS_APART_SECONDS = 5.0
-"""Seconds."""
 BACKUP_AGE_SECONDS = 7 * 24 * 3600.0
 ASK_TIMEOUT_SECONDS = 2.0
 

@@ -8,7 +8,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -46,9 +46,7 @@ _OCTAL = re.compile(r"\\([0-7]{3})")  # how it writes a space in a path
 Messages = Iterable[checks.CheckMessage]
 
 
-def of_alias(
-    alias: str, settings_dict: Mapping[str, Any], configuration: Configuration
-) -> Iterator[checks.CheckMessage]:
+def of_alias(alias: str, settings_dict: Mapping[str, Any], configuration: Configuration) -> Messages:
     """Yield warnings about one alias, whose settings have no error of their own."""
     node = configuration.node
     yield from _django_version()
@@ -230,7 +228,7 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
         return
     with tempfile.TemporaryDirectory(dir=temporary_folder() or configuration.node.name.parent) as folder:
         connection = UnhookedConnection(f"{folder}/empty.sqlite3")
-        try:
+        with closing(connection):
             connection.execute("PRAGMA journal_mode = WAL").fetchall()  # as the node's own is
             for command in commands:
                 try:
@@ -251,8 +249,6 @@ def _init_command(alias: str, configuration: Configuration) -> Messages:
                         hint="Remove it.",
                         id="raftsqlite.W016",
                     )
-        finally:
-            connection.close()
 
 
 def _functions(alias: str, node: NodeConfig) -> Messages:
@@ -266,7 +262,6 @@ def _functions(alias: str, node: NodeConfig) -> Messages:
         )
     except Exception as error:  # this database is empty, and the function may need the node's tables
         raise_if_interruption(error)
-        return
 
 
 def _shared(first: str, second: str, one: NodeConfig, other: NodeConfig) -> Messages:
@@ -310,15 +305,9 @@ def _settings_sources() -> Iterator[tuple[Path, str]]:
     if not isinstance(module, ModuleType) or not getattr(module, "__file__", None):
         return
     folder = Path(str(module.__file__)).resolve().parent
-    seen = set()
-    for each in list(sys.modules.values()):
-        file = getattr(each, "__file__", None)
-        if not isinstance(file, str) or not file.endswith(".py"):
-            continue
-        path = Path(file).resolve()
-        if path.parent == folder and path not in seen:
-            seen.add(path)
-            try:
+    files = [getattr(each, "__file__", None) for each in list(sys.modules.values())]
+    paths = [Path(file).resolve() for file in files if isinstance(file, str) and file.endswith(".py")]
+    for path in dict.fromkeys(paths):
+        if path.parent == folder:
+            with suppress(OSError, ValueError):
                 yield path, path.read_text(encoding="utf-8")
-            except (OSError, ValueError):
-                continue
