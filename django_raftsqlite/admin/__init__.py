@@ -72,8 +72,6 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             path("<str:alias>/<slug:action>/", wrap(never_cache(require_POST(self.act))), name=f"{name}_act"),
         ]
 
-    # Views
-
     def page(self, request: HttpRequest, alias: str | None = None) -> HttpResponse:
         """Show the page of one alias, by default the first."""
         known = self._known(request, alias)
@@ -107,8 +105,6 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         self._do(request, found, alias, subject)
         return HttpResponseRedirect(back)
 
-    # Inside
-
     def _do(self, request: HttpRequest, action: Action, alias: str, subject: str) -> None:
         missing = action.missing(alias)
         try:
@@ -122,12 +118,8 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         try:
             self._note(request, alias, f"{what}: {told}")
         except Error as error:
-            self.message_user(
-                request,
-                f"This action could not be recorded in the admin's log: {error}",
-                messages.WARNING,
-                fail_silently=True,
-            )
+            warning = f"This action could not be recorded in the admin's log: {error}"
+            self.message_user(request, warning, messages.WARNING, fail_silently=True)
 
     def _note(self, request: HttpRequest, alias: str, text: str) -> None:
         kind = ContentType.objects.get_for_model(Raft)

@@ -121,34 +121,24 @@ def picture(
 
 def _facts(status: NodeStatus, recent: Sequence[RecentPoint], now: float) -> Iterator[tuple[str, str, str]]:
     since = status["leader_since"]
-    yield (
-        "Leader",
-        status["leader"] or "none",
-        "" if since is None else f"for {seconds(since)}, term {status['term']}",
-    )
+    tenure = "" if since is None else f"for {seconds(since)}, term {status['term']}"
+    yield "Leader", status["leader"] or "none", tenure
     latest = recent[-1] if recent else None
     yield "Writes", "?" if latest is None else f"{rate(writes_per_second(latest))} /s", "committed by the cluster"
     timed = next((point for point in reversed(recent) if point["p50"] is not None), None)
     if timed is None or timed["p50"] is None or timed["p99"] is None:
         yield "Commit latency", UNKNOWN, "no recent commit on this node"
     else:
-        below = f"99 % within {seconds(timed['p99'])}"
-        yield (
-            "Commit latency",
-            seconds(timed["p50"]),
-            below + ("" if timed is latest else f", {seconds(timed['ago'])} ago"),
-        )
+        when = "" if timed is latest else f", {seconds(timed['ago'])} ago"
+        yield "Commit latency", seconds(timed["p50"]), f"99 % within {seconds(timed['p99'])}{when}"
     yield "Write lease", "held" if status["lease"] else "free", f"{status['waiting']} waiting"
     yield _last_snapshot(status["log"])
     last = status["last_backup"]
     if last is None:
         yield "Last backup", "none", "as far as the members know"
     else:
-        yield (
-            "Last backup",
-            f"{seconds(max(now - last['time'], 0.0))} ago",
-            f"log index {last['index']}, {last['place']}",
-        )
+        age = seconds(max(now - last["time"], 0.0))
+        yield "Last backup", f"{age} ago", f"log index {last['index']}, {last['place']}"
     yield ("Archive", *_archive(status["archive"]))
     yield from _verified(status["members"])
 
@@ -197,21 +187,15 @@ def _verified(members: Sequence[MemberStatus]) -> Iterator[tuple[str, str, str]]
 
 def _row(member: MemberStatus, status: NodeStatus) -> Row:
     own = member["address"] == status["node"]
-    state = (
-        "failed"
-        if member["failed"]
-        else "suspect"
-        if member["suspect"]
-        else "stuck"
-        if member["stuck"]
-        else "down"
-        if not member["reachable"]
-        else "catching up"
-        if member["catching_up"]
-        else "applying"
-        if member["applying"]
-        else "reachable"
-    )
+    states = {
+        "failed": member["failed"],
+        "suspect": member["suspect"],
+        "stuck": member["stuck"],
+        "down": not member["reachable"],
+        "catching up": member["catching_up"],
+        "applying": member["applying"],
+    }
+    state = next((name for name, applies in states.items() if applies), "reachable")
     trip = member["round_trip"]
     return Row(
         address=member["address"],
@@ -263,14 +247,11 @@ def _details(status: NodeStatus) -> Iterator[tuple[str, str]]:
     yield "Write-ahead log", size(status["wal_bytes"])
     if status["oldest_snapshot"]:
         yield "Oldest reader of the hosting process", seconds(status["oldest_snapshot"])
-    yield (
-        "Raft log",
-        f"{size(status['log']['bytes'])}, {status['log']['entries']} entries from {status['log']['first_index']} on",
-    )
+    log = status["log"]
+    yield "Raft log", f"{size(log['bytes'])}, {log['entries']} entries from {log['first_index']} on"
     yield "Outcomes kept", f"{status['outcomes']} for {status['origins']} processes"
     snapshots = status["snapshots"]
     for sent in snapshots["sending"]:
         yield f"Copy for {sent['to']}", f"{size(sent['bytes'])} of {size(sent['size'])} sent"
-    if snapshots["receiving"]:
-        got = snapshots["receiving"]
+    if got := snapshots["receiving"]:
         yield f"Copy from {got['from']}", f"{size(got['bytes'])} of {size(got['size'])}, {got['phase']}"
