@@ -17,7 +17,7 @@ from pathlib import Path
 from ..common.encryption import NO_KEY, KeyFile, Undecryptable
 from .manifest import LARGEST, SUFFIX, Manifest, ManifestError, decode_manifest
 from .ownership import Owner, OwnerDescription
-from .places import BLOCK, Place, PlaceError, digest_of
+from .places import BLOCK, Place, digest_of
 
 UNFINISHED_KEPT = timedelta(hours=24)
 """How long a data file without a manifest is kept, because its backup may still be running."""
@@ -235,17 +235,3 @@ def adopt(place: Place, owner: Owner, patterns: Iterable[str]) -> list[Manifest]
             raise NoBackup(f"there is no backup {pattern} in {place}; `manage.py raft backups` lists them")
         chosen.update((each.file, each) for each in named)
     return [each for each in chosen.values() if owner.whose(each) is not OwnerDescription.OWN]
-
-
-__all__ = [
-    "Found",
-    "NoBackup",
-    "PlaceError",
-    "adopt",
-    "choose",
-    "fetch",
-    "find_backups",
-    "name_for",
-    "prune",
-    "read_manifest",
-]

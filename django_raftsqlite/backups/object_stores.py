@@ -98,7 +98,6 @@ class FileSystem(Store):
         return any(Path(self.storage.location).resolve().is_relative_to(Path(root).resolve()) for root in roots)
 
     def save(self, path: str, content: Any) -> str:
-        """See Store."""
         file, mode = Path(self.storage.path(path)), self.storage.file_permissions_mode
 
         class Private(File):  # type: ignore[type-arg]
@@ -145,13 +144,11 @@ class S3(Store):
         super().__init__(storage)
 
     def names(self, path: str, behind: str) -> list[str]:
-        """See Store."""
         folder = f"{self._key(path)}/"
         found = self.storage.bucket.objects.filter(Prefix=folder, Delimiter="/", Marker=folder + behind)
         return [each.key.removeprefix(folder) for each in found]
 
     def open(self, path: str) -> io.BufferedIOBase:
-        """See Store."""
         kept = self.storage.open(path, "rb").obj
         given = self.storage.get_object_parameters(path)
         secret = {name: value for name, value in given.items() if name.startswith("SSECustomer")}
@@ -173,13 +170,11 @@ class Google(Store):
         super().__init__(storage)
 
     def names(self, path: str, behind: str) -> list[str]:
-        """See Store."""
         folder = f"{self._key(path)}/"
         found = self.storage.bucket.list_blobs(prefix=folder, delimiter="/", start_offset=folder + behind)
         return [name for each in found if (name := each.name.removeprefix(folder)) > behind]
 
     def open(self, path: str) -> io.BufferedIOBase:
-        """See Store."""
         blob = self.storage.open(path, "rb").blob
 
         def get(first: int, size: int) -> bytes:
@@ -199,15 +194,12 @@ class Azure(Store):
         super().__init__(storage)
 
     def folders(self, path: str) -> list[str]:
-        """See Store."""
         return [name[:-1] for name in self._list(path) if name.endswith("/")]
 
     def names(self, path: str, behind: str) -> list[str]:
-        """See Store."""
         return [name for name in self._list(path) if name > behind and not name.endswith("/")]
 
     def save(self, path: str, content: Any) -> str:
-        """See Store."""
         # Up to 64 MiB would be read at once, and django-storages ignores client_options with a connection string.
         self.storage.client._config.max_single_put_size = PIECE
         return super().save(path, content)
@@ -217,14 +209,8 @@ class Azure(Store):
         return [each.name.removeprefix(folder) for each in self.storage.client.walk_blobs(name_starts_with=folder)]
 
     def open(self, path: str) -> io.BufferedIOBase:
-        """See Store."""
         blob = self.storage.client.get_blob_client(self._key(path))
-
-        def get(first: int, size: int) -> bytes:
-            data: bytes = blob.download_blob(first, size).readall()
-            return data
-
-        return _Pieces(get, blob.get_blob_properties().size)
+        return _Pieces(lambda first, size: blob.download_blob(first, size).readall(), blob.get_blob_properties().size)
 
 
 _STORES: dict[str, type[Store]] = {

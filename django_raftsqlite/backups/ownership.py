@@ -13,6 +13,7 @@ from __future__ import annotations
 import enum
 import os
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -146,8 +147,7 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
     """Read the Owner from the node's file, whether a process hosts the node or not. Raises apsw.Error."""
     if not config.name.exists():
         return Owner(alias)
-    connection = open_for_inspection(config.name)
-    try:
+    with closing(open_for_inspection(config.name)) as connection:
         tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
         empty = all(str(name).startswith((PREFIX, "sqlite_")) for name in tables)
         if "_raftsqlite_meta" not in tables:
@@ -164,5 +164,3 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
             state.lineage != NO_LINEAGE,
             range(load_last_abort(connection) + 1, state.applied_index + 1),
         )
-    finally:
-        connection.close()

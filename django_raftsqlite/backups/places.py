@@ -50,7 +50,7 @@ def _place_errors(what: str) -> Iterator[None]:
 
 
 class Folder:
-    """A local folder, in which files are written atomically and durably."""
+    """A :class:`Place` in a local folder, in which files are written atomically and durably."""
 
     def __init__(self, path: Path, mode: int = 0o600) -> None:
         self._path = path
@@ -60,12 +60,10 @@ class Folder:
         return str(self._path)
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """See Place."""
         found = [path.name for path in self._list(folder) if path.is_file() and not path.name.endswith(".part")]
         return [name for name in found if name > behind]
 
     def folders(self, folder: str = "") -> list[str]:
-        """See Place."""
         return [path.name for path in self._list(folder) if path.is_dir()]
 
     def _list(self, folder: str) -> list[Path]:
@@ -76,12 +74,10 @@ class Folder:
                 return []
 
     def open(self, name: str) -> io.BufferedIOBase:
-        """See Place."""
         with _place_errors(f"{self._path / name} cannot be read"):
             return (self._path / name).open("rb")
 
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
-        """See Place."""
         path = self._path / name
         made = path.with_name(f".{path.name}.{machine_tag()}.{os.getpid()}.part")
         with _place_errors(f"{path} cannot be written"):
@@ -118,13 +114,12 @@ class Folder:
                     left.unlink()
 
     def delete(self, name: str) -> None:
-        """See Place."""
         with _place_errors(f"{self._path / name} cannot be removed"):
             (self._path / name).unlink(missing_ok=True)
 
 
 class StoragePlace:
-    """A Django storage, below ``prefix``. A file counts as durable once the storage has saved it."""
+    """A :class:`Place` in a Django storage, below ``prefix``. A file counts as durable once it is saved there."""
 
     def __init__(self, storage: Storage, prefix: str, label: str) -> None:
         self._store = store_of(storage)
@@ -143,11 +138,9 @@ class StoragePlace:
         return f"{self._prefix}/{name}".strip("/")
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
-        """See Place."""
         return self._list(folder, lambda path: self._store.names(path, behind))
 
     def folders(self, folder: str = "") -> list[str]:
-        """See Place."""
         return self._list(folder, self._store.folders)
 
     def _list(self, folder: str, names: Callable[[str], list[str]]) -> list[str]:
@@ -159,13 +152,11 @@ class StoragePlace:
                 return []
 
     def open(self, name: str) -> io.BufferedIOBase:
-        """See Place."""
         what = f"{self._name(name)} in {self._label} cannot be read"
         with _place_errors(what):
             return _Opened(self._store.open(self._name(name)), what)
 
     def write(self, name: str, source: IO[bytes], on_progress: Callable[[int], object]) -> None:
-        """See Place."""
         path = self._name(name)
         with _place_errors(f"{path} in {self._label} cannot be written"):
             if self._storage.exists(path):
@@ -184,7 +175,6 @@ class StoragePlace:
             files.sync(path.parent)
 
     def delete(self, name: str) -> None:
-        """See Place."""
         with _place_errors(f"{self._name(name)} in {self._label} cannot be removed"):
             self._storage.delete(self._name(name))
 

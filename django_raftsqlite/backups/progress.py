@@ -23,8 +23,7 @@ class Progress:
         """Begin a step of ``total`` bytes. Yields a function to call with the size of each finished piece."""
         bar = self._bar(what, total, unit="B", unit_divisor=1024)
         if bar is None:
-            if self._write is not None:
-                self._write(f"{what} ({total / 2**20:.1f} MiB)")
+            self.say(f"{what} ({total / 2**20:.1f} MiB)")
             yield lambda _: None
             return
         with bar:

@@ -10,9 +10,10 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import apsw
@@ -68,21 +69,11 @@ def take_backup(
     read back and compared. Sends :data:`~..signals.backup_finished`. Raises BackupFailed.
     """
     began = monotonic()
-
-    def tell(manifest: Manifest | None, error: Exception | None) -> None:
-        send_backup_finished(
-            alias,
-            node=config.address,
-            place=str(place),
-            manifest=manifest,
-            seconds=monotonic() - began,
-            error=error,
-        )
-
+    tell = partial(send_backup_finished, alias, node=config.address, place=str(place))
     try:
         manifest = _BackupRun(alias, config, place, name, compress, progress, schedule).take()
     except BackupFailed as error:
-        tell(None, error)
+        tell(manifest=None, seconds=monotonic() - began, error=error)
         raise
     if isinstance(place, StoragePlace) and place.is_served():
         logger.warning(
@@ -91,7 +82,7 @@ def take_backup(
             place,
         )
     _note(config, place, manifest)
-    tell(manifest, None)
+    tell(manifest=manifest, seconds=monotonic() - began, error=None)
     return manifest
 
 
@@ -261,7 +252,7 @@ class _BackupRun:
         self.progress.say("checking the copy")
         with forking.opening:
             connection = Connection(str(copy), flags=apsw.SQLITE_OPEN_READWRITE)
-        try:
+        with closing(connection):
             # Without a WAL, the backup can be opened in a read-only directory.
             connection.pragma("journal_mode", "delete")
             register(connection, self.config.registrars)
@@ -269,8 +260,6 @@ class _BackupRun:
             if found != [("ok",)]:
                 raise BackupFailed(f"the database is damaged: {'; '.join(str(row[0]) for row in found)}")
             return load_state(connection), load_archive(connection), load_database(connection)
-        finally:
-            connection.close()
 
     @contextmanager
     def _noted(self, manifest: Manifest) -> Iterator[None]:
