@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
-from typing import Any, Protocol
+from importlib import import_module
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, DjangoHelpFormatter
@@ -11,94 +12,47 @@ from django.db import DEFAULT_DB_ALIAS
 
 from ... import __version__
 from ...common.wording import escape_unencodable
-from ..arguments import Verbs
 from ..context import Context
 from ..overview import overview
-from ..verbs import (
-    abort,
-    add,
-    analyze,
-    assess,
-    backup,
-    backups,
-    cert,
-    compatibility,
-    copy,
-    drill,
-    end,
-    files,
-    http,
-    init,
-    keys,
-    load,
-    locks,
-    node,
-    once,
-    only,
-    readdress,
-    recover,
-    remove,
-    restore,
-    retry,
-    rows,
-    serve,
-    snapshot,
-    status,
-    transactions,
-    transfer,
-    unlock,
-    verify,
-    worker,
+
+NAMES = (
+    "status",
+    "transactions",
+    "end",
+    "verify",
+    "snapshot",
+    "analyze",
+    "retry",
+    "abort",
+    "add",
+    "remove",
+    "transfer",
+    "recover",
+    "readdress",
+    "init",
+    "serve",
+    "node",
+    "cert",
+    "keys",
+    "http",
+    "locks",
+    "unlock",
+    "only",
+    "once",
+    "worker",
+    "backup",
+    "backups",
+    "restore",
+    "rows",
+    "drill",
+    "load",
+    "assess",
+    "copy",
+    "compatibility",
+    "files",
 )
-
-
-class Verb(Protocol):
-    """The shape of a verb's module."""
-
-    def add(self, verbs: Verbs) -> None:
-        """Add the verb and its arguments."""
-
-    def run(self, context: Context) -> None:
-        """Carry the verb out. Raises CommandError."""
-
-
-VERBS: dict[str, Verb] = {
-    "status": status,
-    "transactions": transactions,
-    "end": end,
-    "verify": verify,
-    "snapshot": snapshot,
-    "analyze": analyze,
-    "retry": retry,
-    "abort": abort,
-    "add": add,
-    "remove": remove,
-    "transfer": transfer,
-    "recover": recover,
-    "readdress": readdress,
-    "init": init,
-    "serve": serve,
-    "node": node,
-    "cert": cert,
-    "keys": keys,
-    "http": http,
-    "locks": locks,
-    "unlock": unlock,
-    "only": only,
-    "once": once,
-    "worker": worker,
-    "backup": backup,
-    "backups": backups,
-    "restore": restore,
-    "rows": rows,
-    "drill": drill,
-    "load": load,
-    "assess": assess,
-    "copy": copy,
-    "compatibility": compatibility,
-    "files": files,
-}
 """The verbs, in the order of ``--help`` and of docs/commands.md."""
+VERBS = {name: import_module(f"..verbs.{name}", __package__) for name in NAMES}
 
 
 class Formatter(DjangoHelpFormatter, RawDescriptionHelpFormatter):
