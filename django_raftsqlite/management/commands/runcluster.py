@@ -10,9 +10,7 @@ import signal
 import socket
 import sys
 from argparse import ArgumentParser
-from contextlib import suppress
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -22,29 +20,23 @@ from django.db import connections
 from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
-from django_raftsqlite.common.clock import monotonic
-from django_raftsqlite.common.wording import escape_unencodable
-from django_raftsqlite.configuration import configure
-from django_raftsqlite.configuration.environment import MERGED, environment_variable, merge, read_environment
-from django_raftsqlite.configuration.following import followed_by
-from django_raftsqlite.configuration.purposes import holds_models
-from django_raftsqlite.configuration.setups import with_setups
-from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.management.local.cluster import (
-    LOOPBACK,
-    ClusterError,
-    PlannedNode,
-    plan_cluster,
-    require_free_ports,
-)
-from django_raftsqlite.management.local.reloading import FileWatch
-from django_raftsqlite.management.local.second_terminal import VARIABLE, announced
-from django_raftsqlite.management.local.supervisor import Report, Supervisor
-from django_raftsqlite.management.processes.child import Program
-from django_raftsqlite.management.text import table
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.registry import hosted_status
-from django_raftsqlite.status import aliases as our_aliases
+from ...common.clock import monotonic
+from ...common.wording import escape_unencodable
+from ...configuration import configure
+from ...configuration.environment import MERGED, environment_variable, merge, read_environment
+from ...configuration.following import followed_by
+from ...configuration.purposes import holds_models
+from ...configuration.setups import with_setups
+from ...exceptions import OperationalError
+from ...node.api import NodeConfig
+from ...node.registry import hosted_status
+from ...status import aliases as our_aliases
+from ..local.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
+from ..local.reloading import FileWatch
+from ..local.second_terminal import VARIABLE, announced
+from ..local.supervisor import Report, Supervisor
+from ..processes.child import Program
+from ..text import table
 
 COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "red")
 PROBE_TIMEOUT_SECONDS = 1.0
@@ -81,7 +73,7 @@ class Command(BaseCommand):
         parser.add_argument("--noreload", action="store_true", help="do not restart the nodes when code changes")
         parser.add_argument("--no-restart", action="store_true", help="do not restart a node that ends")
 
-    def handle(self, *_args: Any, **options: Any) -> int | None:  # type: ignore[override]
+    def handle(self, *_args: Any, **options: Any) -> None:
         escape_unencodable()
         self._colour = not options["no_color"] and (options["force_color"] or supports_color())
         aliases = our_aliases()
@@ -119,14 +111,10 @@ class Command(BaseCommand):
             status = self._supervise(supervisor, watch)
         if status:
             sys.exit(status)
-        return None
 
     def _supervise(self, supervisor: Supervisor, watch: FileWatch | None) -> int:
-        def stop(_number: int, _frame: FrameType | None) -> None:
-            supervisor.stop()
-
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-        before = {number: signal.signal(number, stop) for number in numbers}
+        before = {number: signal.signal(number, lambda *_: supervisor.stop()) for number in numbers}
         try:
             if watch is not None:
                 watch.start()
@@ -155,41 +143,32 @@ class Command(BaseCommand):
 
     def _probe(self, name: str) -> Report | None:
         asked = monotonic()
-        reports = []
+        statuses = []
         for config in self._configs[name].values():
             try:
                 if (status := hosted_status(config)) is None:
                     return None
             except (OperationalError, OSError):
                 return None
-            leader = self._members.get(status["leader"]) if status["leader"] else None
-            reports.append((leader, status["term"], status["commit_index"], status["applied_index"]))
+            statuses.append(status)
+        leaders = [self._members.get(each["leader"] or "") for each in statuses]
         # With several aliases the first one's leader is announced; the indexes only have to be comparable.
-        leader, term = reports[0][:2]
-        if any(report[0] is None for report in reports):
-            leader = None
         return Report(
             asked=asked,
-            leader=leader,
-            term=term,
-            commit_index=sum(report[2] for report in reports),
-            applied_index=sum(report[3] for report in reports),
+            leader=leaders[0] if all(leaders) else None,
+            term=statuses[0]["term"],
+            commit_index=sum(each["commit_index"] for each in statuses),
+            applied_index=sum(each["applied_index"] for each in statuses),
             serving=_listens(self._nodes[name].port),
         )
 
     def _changed(self, path: Path, supervisor: Supervisor) -> None:
-        with suppress(ValueError):
-            path = path.relative_to(Path.cwd())
-        self._announce(f"{path} changed")
+        self._announce(f"{_shown(path)} changed")
         supervisor.roll()
 
     def _print_addresses(self, nodes: tuple[PlannedNode, ...], *, reachable: bool) -> None:
         rows = [("node", "pages", "raft", "data")]
-        for node in nodes:
-            folder = node.folder
-            with suppress(ValueError):
-                folder = folder.relative_to(Path.cwd())
-            rows.append((node.name, node.url, " ".join(node.addresses.values()), str(folder)))
+        rows += [(node.name, node.url, " ".join(node.addresses.values()), _shown(node.folder)) for node in nodes]
         for number, line in enumerate(table(rows)):
             colour = COLOURS[(number - 1) % len(COLOURS)] if number else None
             self.stdout.write(self._coloured(line, colour))
@@ -215,6 +194,10 @@ class Command(BaseCommand):
         if not self._colour or (colour is None and not bold):
             return text
         return colorize(text, opts=("bold",) if bold else (), **({"fg": colour} if colour else {}))
+
+
+def _shown(path: Path) -> str:
+    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 def _settings_of(node: PlannedNode, alias: str) -> dict[str, Any]:

@@ -119,12 +119,11 @@ class Supervisor:
             return
         term, leader = max(known)
         assert leader is not None
-        first = self._leader is None
-        if self._leader is not None and term <= self._leader[1]:
-            return
-        self._leader = (leader, term)
-        self._announce(f"{leader} is the leader (term {term})")
-        if first:
+        before = self._leader
+        if before is None or term > before[1]:
+            self._leader = (leader, term)
+            self._announce(f"{leader} is the leader (term {term})")
+        if before is None:
             self._start_next_afterwards()
 
     def _start_next_afterwards(self) -> None:
@@ -143,11 +142,10 @@ class Supervisor:
     def _advance_roll(self, now: float) -> None:
         roll = self._roll
         if not roll.active:
-            if self._roll_asked:
-                self._roll_asked = False
-                roll.begin(list(self._programs))
-            else:
+            if not self._roll_asked:
                 return
+            self._roll_asked = False
+            roll.begin(list(self._programs))
         if roll.current is None:
             leader = self._leader[0] if self._leader else None
             name = roll.choose(leader)

@@ -51,7 +51,6 @@ class Service(Program):
     """Any program: ``arguments`` begin with its name, and ``environment`` is the whole of its environment."""
 
     def start(self) -> ServiceChild:
-        """Start the program. Raises OSError."""
         return ServiceChild(self)
 
 
@@ -98,15 +97,10 @@ class Child:
     def read_lines(self) -> tuple[list[str], bool]:
         """Return the complete lines that have arrived, and whether the output has ended. Never blocks."""
         at_end = False
-        while True:
-            try:
-                piece = os.read(self.output.fileno(), PIPE_BYTES)
-            except BlockingIOError:
-                break
-            if not piece:
-                at_end = True
-                break
-            self._unfinished += piece
+        with suppress(BlockingIOError):
+            while piece := os.read(self.output.fileno(), PIPE_BYTES):
+                self._unfinished += piece
+            at_end = True
         *lines, self._unfinished = self._unfinished.split(b"\n")
         if at_end and self._unfinished:
             lines.append(self._unfinished)

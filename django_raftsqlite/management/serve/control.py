@@ -8,6 +8,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any
@@ -67,11 +68,9 @@ class ControlFile:
     def _write(self, changes: Mapping[str, Any]) -> None:
         self._content |= changes
         data = json.dumps(self._content).encode()
-        try:
+        with suppress(OSError):  # a full disk does not stop the service
             os.pwrite(self._descriptor, data, 0)
             os.ftruncate(self._descriptor, len(data))
-        except OSError:  # a full disk does not stop the service
-            return
 
     def close(self) -> None:
         """Release the lock."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from types import TracebackType
+from contextlib import AbstractContextManager
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
@@ -64,7 +64,7 @@ def _close_early_nodes(wanted: Iterable[NodeConfig]) -> None:
             close_node(node.config.name)
 
 
-class Hosting:
+class Hosting(AbstractContextManager["Hosting"]):
     """The nodes of ``aliases``, hosted here even if ``OPTIONS["host"]`` keeps other processes from hosting.
 
     Call :meth:`check` every :data:`POLL_SECONDS` seconds, and :meth:`close` it. ``report`` gets a line whenever
@@ -84,12 +84,7 @@ class Hosting:
             _Hosted(alias, config, essential=followed_by(alias) not in aliases) for alias, config in configs.items()
         ]
 
-    def __enter__(self) -> Hosting:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     @property
