@@ -5,7 +5,7 @@ from __future__ import annotations
 import getpass
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -74,10 +74,8 @@ class Context:
                     f"no process hosts the node of {self.config.name}. "
                     "Start one: manage.py raft node, or a web server."
                 )
-            try:
+            with closing(node):
                 yield node
-            finally:
-                node.close()
 
     def status(self) -> NodeStatus:
         """Ask the process that hosts the node for its status. Raises CommandError."""
@@ -94,17 +92,16 @@ class Context:
         if self.options.get("verbosity", 1):
             self.write(text)
 
-    def ready(self, text: str) -> None:
-        """Print a line, and tell systemd that the services which depend on this one can start."""
-        self.write(text)
-        self.notify(f"READY=1\nSTATUS={text}")
+    def warn(self, text: str) -> None:
+        """Print a line to standard error."""
+        self.command.stderr.write(text)
 
     def notify(self, state: str) -> None:
         """Send a state to systemd if it asked for that. A failure is only reported."""
         try:
             notify(state)
         except OSError as error:
-            self.command.stderr.write(f"could not notify systemd of {state.splitlines()[0]} (NOTIFY_SOCKET): {error}")
+            self.warn(f"could not notify systemd of {state.splitlines()[0]} (NOTIFY_SOCKET): {error}")
 
 
 @contextmanager

@@ -108,13 +108,11 @@ def render(alias: str, status: NodeStatus) -> str:
     if (origins := status.get("origins")) is not None:
         parts = f", parts of {status['parted']} transactions" if status.get("parted") else ""
         pairs.append(("requests", f"{status.get('outcomes')} outcomes kept for {origins} processes{parts}"))
-    wal = status.get("wal_bytes")
-    if wal is not None:
+    if (wal := status.get("wal_bytes")) is not None:
         age = status.get("oldest_snapshot")
         oldest = f", oldest reader of process {host.get('pid')} for {age:.0f} s" if age else ""
         pairs.append(("WAL", f"{wal / 2**20:.1f} MiB{oldest}"))
-    log = status.get("log")
-    if log:
+    if log := status.get("log"):
         held = f"{log['entries']} entries from {log['first_index']} on, {log['bytes'] / 2**20:.1f} MiB"
         if (ago := log.get("synced_ago")) is not None:
             held += f", truncated {seconds(ago)} ago"
@@ -136,8 +134,7 @@ def render(alias: str, status: NodeStatus) -> str:
     pairs += [("DIFFERS", reason) for reason in (status.get("differs") or {}).values()]
     pairs += _placement(status) if _is_ranked(status) else ()
     pairs += _promotions(status)
-    applying = status.get("applying")
-    if applying:
+    if applying := status.get("applying"):
         pairs.append(("applying", f"{applying['statement'] or 'a transaction'} (for {applying['seconds']:.0f} s)"))
     width = max(len(label) for label, _ in pairs)
     lines = [f"{label:<{width}}  {value}" for label, value in pairs]
@@ -228,8 +225,7 @@ def _snapshots(told: SnapshotsStatus) -> Iterable[str]:
     """Describe the snapshot transfers and their progress."""
     for sent in told.get("sending") or ():
         yield f"to {sent['to']}: {_share(sent)} sent"
-    receiving = told.get("receiving")
-    if receiving:
+    if receiving := told.get("receiving"):
         yield f"from {receiving['from']}: {_share(receiving)} here, {receiving['phase']}"
     if told.get("problem"):
         yield str(told["problem"])
@@ -312,7 +308,7 @@ class Found:
         rows = [["member", "content", "log index", "hash", "bytes", "seconds"]]
         for each in self.told:
             values = (each["answer"], each["index"], each["digest"], each["bytes"], each["seconds"])
-            rows.append([each["address"], *(_shown(value)[:16] for value in values)])
+            rows.append([each["address"], *("" if value is None else str(value)[:16] for value in values)])
         problems = [f"{each['address']}: {each['problem']}" for each in self.told if each["problem"]]
         return "\n".join([*table(rows), *problems, "", _VERDICTS[self.status]])
 
@@ -378,7 +374,3 @@ def _answer(member: MemberStatus, verified: VerificationStatus | None) -> str:
     if not member.get("reachable") or member.get("failed") or member.get("stuck"):
         return "no answer"
     return "at work"
-
-
-def _shown(value: object) -> str:
-    return "" if value is None else str(value)

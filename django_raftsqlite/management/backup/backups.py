@@ -34,7 +34,6 @@ from ..context import Context
 
 
 def add_storage(parser: ArgumentParser) -> None:
-    """Add ``--storage``."""
     parser.add_argument("--storage", metavar="ALIAS", help="one of STORAGES, such as S3 through django-storages")
 
 
@@ -163,7 +162,7 @@ def replace_contents(replacements: Sequence[Replacement]) -> None:
         each.ready.restore(cluster.options["timeout"])
         cluster.inform(f"{cluster.alias} holds the content of {each.what}, on all members.")
         for warning in mismatches(cluster.alias):
-            cluster.command.stderr.write(warning)
+            cluster.warn(warning)
         try:
             for name in empty_caches(cluster.alias, caches[cluster.alias]):
                 cluster.inform(f'The cache "{name}" was emptied, except for sessions and locks.')

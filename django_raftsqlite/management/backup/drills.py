@@ -59,7 +59,7 @@ def run_due_drills(context: Context) -> None:
         try:
             _drill_if_due(context.of(alias))
         except (CommandError, Error) as error:
-            context.command.stderr.write(f"{alias}: {error}")
+            context.warn(f"{alias}: {error}")
 
 
 @backup_errors()
@@ -119,4 +119,4 @@ def _note(context: Context, *, passed: bool | None) -> None:
     try:
         note_drill(context.config, passed=passed)
     except OSError as error:
-        context.command.stderr.write(f"the result of this drill was not recorded for the metrics: {error}")
+        context.warn(f"the result of this drill was not recorded for the metrics: {error}")

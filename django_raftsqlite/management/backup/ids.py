@@ -45,7 +45,7 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
         since = "while this restore runs are not known until all members are upgraded"
     else:
         return
-    cluster.command.stderr.write(
+    cluster.warn(
         f"Warning: the ids that {cluster.alias} gave out {since}, and may be given out again. Sessions, links and "
         "other systems that hold such an id would then refer to another row."
     )

@@ -129,7 +129,7 @@ def _update_statistics(context: Context) -> None:
         if tables := analyze(context.alias):
             context.inform(f"updated the query planner's statistics of {', '.join(tables)}")
     except Error as error:
-        context.command.stderr.write(f"the query planner's statistics of {context.alias} were not updated: {error}")
+        context.warn(f"the query planner's statistics of {context.alias} were not updated: {error}")
 
 
 def _check_for_lost_database(owner: Owner, manifests: list[Manifest], place: Place) -> None:

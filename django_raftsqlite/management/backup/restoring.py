@@ -150,7 +150,7 @@ def _restore_uploads(context: Context, step: Step, state: State) -> set[str]:
             try:
                 uploads.check_names(context, storage)
             except DatabaseError as error:
-                context.command.stderr.write(f"the rows were not compared with the files in {files.alias}: {error}")
+                context.warn(f"the rows were not compared with the files in {files.alias}: {error}")
         else:
             uploads.restore_names(context, storage, state.moment)
         done.add(files.alias)

@@ -17,8 +17,6 @@ from ..context import Context
 
 
 def add_key(parser: ArgumentParser) -> None:
-    """Add ``--key``."""
-
     def path(text: str) -> str:
         if "AGE-SECRET-KEY-" in text.upper():
             raise ArgumentTypeError("name the key's file, not the key itself")

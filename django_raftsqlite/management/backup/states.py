@@ -154,7 +154,7 @@ class States:
         try:
             end = kept.log_of(state.base.archive).end()
         except UnusableKey as error:
-            self.cluster.command.stderr.write(f"Warning: the archive may have later writes than this state: {error}.")
+            self.cluster.warn(f"Warning: the archive may have later writes than this state: {error}.")
             return
         if end.last > state.index:
             way = f"--to {written(time_of(end.clock))} restores them" if end.clock else "the last ones are unreadable"
@@ -238,7 +238,7 @@ class States:
         earlier = self.backups[: self.backups.index(damaged)]
         if not earlier:
             raise error
-        warn = self.cluster.command.stderr.write
+        warn = self.cluster.warn
         warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
         if (kept := self._kept()) and damaged.archive is not None and earlier[-1].archive == damaged.archive:
             with suppress(NoMoment):
@@ -250,7 +250,7 @@ class States:
 
     def _replay(self, kept: Kept, target: Target, path: Path, *, current: bool) -> State:
         warn = self._warn if self.for_file else None
-        progress, on_damage = progress_for(self.cluster), self.cluster.command.stderr.write
+        progress, on_damage = progress_for(self.cluster), self.cluster.warn
         try:
             reached = replay(self.cluster.config, kept, target, path, progress, warn=warn, on_damage=on_damage)
         except NoMoment as error:
@@ -265,7 +265,7 @@ class States:
         return State(reached.base, reached.index, target.time or time, what)
 
     def _warn(self, problem: str) -> None:
-        self.cluster.command.stderr.write(f"Warning: {problem}. The file is written anyway: check its content.")
+        self.cluster.warn(f"Warning: {problem}. The file is written anyway: check its content.")
 
     def _report_newer_backups(self, chosen: Manifest) -> None:
         for each in self.manifests if self.name is None else ():

@@ -71,7 +71,7 @@ def check_names(context: Context, storage: GroupStorage) -> None:
 
 def _tell_of_missing(context: Context, files: str, names: Sequence[str], cause: str) -> None:
     if names:
-        context.command.stderr.write(f"{files} lacks files that rows refer to; {cause}: {_some(names)}")
+        context.warn(f"{files} lacks files that rows refer to; {cause}: {_some(names)}")
 
 
 def _some(names: Sequence[str]) -> str:

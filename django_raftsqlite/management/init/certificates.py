@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -48,10 +49,9 @@ def init_authority(folder: Path, name: str, days: int) -> str:
     if not 1 <= len(name) <= 64 or not name.isprintable():
         raise CertificateError(f"the name of a CA must have 1 to 64 characters, not {name!r:.80}")
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(name)
     usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
     builder = (
-        _builder(subject, key, key, days)
+        _builder(name, key, key, days)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(x509.KeyUsage(**usage), critical=True)
     )
@@ -74,7 +74,7 @@ def issue_certificate(folder: Path, hosts: list[str], days: int, out: Path) -> s
     key = ec.generate_private_key(ec.SECP256R1())
     usage = dict.fromkeys(_USAGES, False) | {"digital_signature": True}
     builder = (
-        _builder(_name("django-raftsqlite member"), key, signer, days, authority)
+        _builder("django-raftsqlite member", key, signer, days, authority)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.KeyUsage(**usage), critical=True)
         # A member is dialled by some of the others, and dials the rest.
@@ -104,10 +104,8 @@ _USAGES = (
 
 def _host(text: str) -> str:
     """Return a host as a certificate names it. A port is not part of it, and dropped."""
-    try:
+    with suppress(ValueError):
         return str(ipaddress.ip_address(text.strip("[]")))
-    except ValueError:
-        pass
     parsed = parse_address(text if ":" in text else f"{text}:1")
     if isinstance(parsed, str):
         raise CertificateError(f"{text!r} is not a host: {parsed}")
@@ -126,14 +124,8 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _name(text: str) -> x509.Name:
-    from cryptography import x509  # noqa: PLC0415
-
-    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
-
-
 def _builder(
-    subject: x509.Name,
+    name: str,
     key: ec.EllipticCurvePrivateKey,
     signer: ec.EllipticCurvePrivateKey,
     days: int,
@@ -141,6 +133,7 @@ def _builder(
 ) -> x509.CertificateBuilder:
     from cryptography import x509  # noqa: PLC0415
 
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     now = datetime.datetime.now(datetime.UTC)
     until = now + datetime.timedelta(days=days)
     if authority is not None and until > authority.not_valid_after_utc:

@@ -24,7 +24,6 @@ POLL_SECONDS = 0.1
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "abort",
         help="abort the request that the reachable members are stuck on, if a missing member keeps the cluster from "

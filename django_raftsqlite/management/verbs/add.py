@@ -8,7 +8,6 @@ from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "add",
         help="add a member; it becomes a voter when it has caught up",
@@ -20,5 +19,4 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Ask the leader to add the member."""
     change_members(context, "add", learner=context.options["learner"])

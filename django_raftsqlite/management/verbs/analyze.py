@@ -11,7 +11,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "analyze",
         help="update the query planner's statistics for large tables that are new, or have halved or doubled in size",
@@ -20,7 +19,6 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Analyze the tables that need it, and name them."""
     context.check_database()
     try:
         tables = analyze(context.alias)

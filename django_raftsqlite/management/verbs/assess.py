@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "assess",
         help="list what will not carry over to this backend, with file and line; works while the site still runs on "

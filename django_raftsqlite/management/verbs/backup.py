@@ -27,7 +27,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "backup", help="copy the live database to a directory, a file or a storage, with a manifest; writes continue"
     )
@@ -59,7 +58,6 @@ def add(verbs: Verbs) -> None:
 
 @backup_errors()
 def run(context: Context) -> None:
-    """Back up each cluster that the arguments cover."""
     if context.options["nightly"] is not None:
         _run_nightly(context)
         return

@@ -18,7 +18,6 @@ from ..text import table
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("backups", help="list the backups in a directory or a storage")
     parser.add_argument("dest", nargs="?", metavar="DEST", help="a directory; default: the archive's storage")
     parser.add_argument(

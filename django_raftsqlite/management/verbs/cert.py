@@ -17,7 +17,6 @@ from ..init.certificates import (
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("cert", help="create a certificate authority (CA), and certificates for the members")
     deeds = parser.add_subparsers(dest="deed", required=True, metavar="init|issue")
     init = deeds.add_parser(

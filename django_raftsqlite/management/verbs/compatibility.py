@@ -17,7 +17,6 @@ from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "compatibility",
         help='after OPTIONS["compatibility"] or OPTIONS["collation"] has changed on all machines, make the '

@@ -44,7 +44,6 @@ from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("copy", help="copy all models' rows from or to PostgreSQL or SQLite, and compare them")
     parser.add_argument("--from", dest="source", required=True, metavar="ALIAS", help="the database to read")
     parser.add_argument("--to", dest="target", required=True, metavar="ALIAS", help="a migrated database")
@@ -64,7 +63,7 @@ def run(context: Context) -> None:
             plan = Plan(old_engine, new_engine)
             told = plan.notes + differences(plan)
         for note in told:
-            context.command.stderr.write(note)
+            context.warn(note)
         if not context.options["yes"]:
             what = f"the rows of all models in {target.alias} ({new.settings_dict['NAME']})"
             confirm(what, f"This replaces {what}.\nType its alias", target.alias)
@@ -79,7 +78,7 @@ def run(context: Context) -> None:
     except (Error, apsw.Error, old.Database.Error, new.Database.Error) as error:
         raise CommandError(f"the copy failed, and can be run again: {error}") from error
     for note in (each for each in copy.notes if each not in told):
-        context.command.stderr.write(note)
+        context.warn(note)
     if getattr(new, "compatibility", None) == "postgresql":
         from ...postgresql.inverted.commands import finish_builds  # noqa: PLC0415 - only for this setting
 

@@ -15,7 +15,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "drill", help="restore the backups and the archive into a scratch directory; exit status 1 if that fails"
     )
@@ -35,7 +34,6 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Run the drill on each cluster that the arguments cover."""
     clusters = covered(context)
 
     def run_one(cluster: Context) -> None:

@@ -7,7 +7,6 @@ from ..context import Context, user_name
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "end",
         help="roll back a transaction on any node, so that its program gets an error; exit status 1 if it cannot "

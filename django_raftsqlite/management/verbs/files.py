@@ -6,7 +6,6 @@ that were abandoned a day ago.
 
 from __future__ import annotations
 
-from argparse import SUPPRESS
 from pathlib import Path
 
 from django.core.exceptions import ImproperlyConfigured
@@ -18,14 +17,13 @@ from ...backups.times import parse_moment
 from ...storage.backend import group_storage
 from ...storage.store import Store
 from ...storage.transfer import Transfer
-from ..arguments import Verbs
+from ..arguments import Verbs, add_settings
 from ..backup.backups import moment, progress_for
 from ..backup.uploads import restore_names
 from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     files = verbs.add_parser("files", help="import, export and undelete uploaded files")
     actions = files.add_subparsers(dest="action", required=True, metavar="ACTION")
     importing = actions.add_parser("import", help="copy a directory into the storage; run it again to continue")
@@ -48,8 +46,7 @@ def add(verbs: Verbs) -> None:
         action.add_argument(
             "--storage", default="default", metavar="ALIAS", help="a key of STORAGES; default: default"
         )
-        for option in ("--settings", "--pythonpath"):
-            action.add_argument(option, default=SUPPRESS, help=SUPPRESS)
+        add_settings(action)
 
 
 def run(context: Context) -> None:
@@ -70,8 +67,7 @@ def _transfer(context: Context, store: Store) -> None:
     directory, importing = context.options["directory"], context.options["action"] == "import"
     if not directory.is_dir() and (importing or directory.exists()):
         raise CommandError(f"{directory} is not a directory")
-    warn = context.command.stderr.write
-    transfer = Transfer(store, directory, context.options["overwrite"], progress_for(context), warn)
+    transfer = Transfer(store, directory, context.options["overwrite"], progress_for(context), context.warn)
     if importing:
         transfer.import_files()
     else:
@@ -89,9 +85,7 @@ def _undelete(context: Context, store: Store) -> None:
     outcomes = list(store.undelete(since.timestamp()))
     skipped = [name for name, done in outcomes if not done]
     for name in skipped:
-        context.command.stderr.write(
-            f"skipped {name!r}: another file has this name now. See raft files restore --help"
-        )
+        context.warn(f"skipped {name!r}: another file has this name now. See raft files restore --help")
     context.inform(f"{len(outcomes) - len(skipped)} brought back")
     if skipped:
         raise CommandError(f"{len(skipped)} skipped, for the reasons above")

@@ -19,7 +19,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("http", help="serve rqlite's HTTP API, until SIGTERM or SIGINT")
     parser.add_argument(
         "--bind", default="127.0.0.1:4001", metavar="HOST:PORT", help="where to listen; default: 127.0.0.1:4001"
@@ -41,7 +40,6 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Serve until SIGTERM or SIGINT."""
     from ...http.addresses import Advertised, advertising  # noqa: PLC0415 - no other verb needs them
     from ...http.api import Api  # noqa: PLC0415
     from ...http.users import Users, UsersFault  # noqa: PLC0415
@@ -69,7 +67,9 @@ def run(context: Context) -> None:
     url = given or _default_url(host, _listening(server)[0][1], config.address)
     api.advertised = None if url is None else Advertised(url, given is not None)
     with advertising(config, url):
-        context.ready(f"serving {alias} at {', '.join(_joined(*each) for each in _listening(server))}")
+        serving = f"serving {alias} at {', '.join(_joined(*each) for each in _listening(server))}"
+        context.write(serving)
+        context.notify(f"READY=1\nSTATUS={serving}")
         server.run()
 
 

@@ -34,7 +34,6 @@ from ..init.site_plan import BACKUP_KEY, BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("init", help="write certificates, the service, deploy.sh and load balancer files")
     parser.add_argument(
         "hosts",
@@ -80,7 +79,7 @@ def run(context: Context) -> None:
         f"Keep {folder.path / 'authority.key'} private: anyone who has it can create members."
     )
     for note in (*notes, *_warnings(plan)):
-        context.command.stderr.write(note)
+        context.warn(note)
     context.write("\nNext:\n" + "\n".join(f"  {line}" for line in _next_commands(folder.path, folder.plan, plan)))
 
 

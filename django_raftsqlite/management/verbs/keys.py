@@ -17,7 +17,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     keys = verbs.add_parser("keys", help="read and write the key-value store")
     deeds = keys.add_subparsers(dest="deed", required=True, metavar="ACTION")
     get = deeds.add_parser("get", help="print the value of a key; exit status 1 if there is none")
@@ -57,9 +56,33 @@ def run(context: Context) -> None:
     options = context.options
     try:
         namespace = Namespace(options["namespace"], using=context.alias)
-        _DEEDS[options["deed"]](namespace, options, context.command.stdout)
+        _act(namespace, options, context.command.stdout)
     except (Error, OverflowError, TypeError, ValueError) as error:
         raise CommandError(str(error), returncode=2) from error
+
+
+def _act(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
+    match options["deed"]:
+        case "get":
+            _print_value(_entry(namespace, options).value, out)
+        case "set":
+            _set(namespace, options)
+        case "delete":
+            if not namespace.delete(options["key"], version=options["if_version"]):
+                raise _missing(options)
+        case "list":
+            found = namespace.keys(options["prefix"])
+            while found:
+                out.write("\n".join(found))
+                found = namespace.keys(options["prefix"], after=found[-1])
+        case "incr":
+            out.write(str(namespace.incr(options["key"], options["by"], ttl=options["ttl"])))
+        case "version":
+            out.write(str(_entry(namespace, options).version))
+        case "get-many":
+            out.write(to_json(namespace.get_many(options["keys"])))
+        case "set-many":
+            namespace.set_many(from_json(_standard_input()), ttl=options["ttl"])
 
 
 def _entry(namespace: Namespace, options: Mapping[str, Any]) -> Entry:
@@ -69,8 +92,7 @@ def _entry(namespace: Namespace, options: Mapping[str, Any]) -> Entry:
     return entry
 
 
-def _get(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    value = _entry(namespace, options).value
+def _print_value(value: object, out: OutputWrapper) -> None:
     text = value if isinstance(value, str | bytes) else json.dumps(value, ensure_ascii=False)
     encoding = getattr(out, "encoding", None) or "utf-8"
     if isinstance(text, str) and text.encode(encoding, "ignore").decode(encoding) == text:
@@ -87,7 +109,7 @@ def _standard_input() -> bytes:
     return value
 
 
-def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
+def _set(namespace: Namespace, options: Mapping[str, Any]) -> None:
     value: Any = options["value"]
     if value is None:
         value = _standard_input()
@@ -103,47 +125,7 @@ def _set(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) 
         raise _missing(options)
 
 
-def _incr(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    out.write(str(namespace.incr(options["key"], options["by"], ttl=options["ttl"])))
-
-
-def _version(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    out.write(str(_entry(namespace, options).version))
-
-
-def _get_many(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    out.write(to_json(namespace.get_many(options["keys"])))
-
-
-def _set_many(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
-    namespace.set_many(from_json(_standard_input()), ttl=options["ttl"])
-
-
-def _delete(namespace: Namespace, options: Mapping[str, Any], _out: OutputWrapper) -> None:
-    if not namespace.delete(options["key"], version=options["if_version"]):
-        raise _missing(options)
-
-
-def _list(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:
-    found = namespace.keys(options["prefix"])
-    while found:
-        out.write("\n".join(found))
-        found = namespace.keys(options["prefix"], after=found[-1])
-
-
 def _missing(options: Mapping[str, Any]) -> CommandError:
     if options.get("if_version") is not None:
         return CommandError(f"the key {options['key']!r} does not have version {options['if_version']}", returncode=1)
     return CommandError(f"there is no key {options['key']!r} in {options['namespace']!r}", returncode=1)
-
-
-_DEEDS = {
-    "get": _get,
-    "set": _set,
-    "delete": _delete,
-    "list": _list,
-    "incr": _incr,
-    "version": _version,
-    "get-many": _get_many,
-    "set-many": _set_many,
-}

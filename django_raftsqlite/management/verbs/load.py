@@ -16,7 +16,6 @@ from ..planner import update_statistics
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("load", help="replace the cluster's entire content with any SQLite file")
     parser.add_argument(
         "source",

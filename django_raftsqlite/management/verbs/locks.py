@@ -13,14 +13,12 @@ from ..text import table
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("locks", help="list the cluster's locks, with their holders and waiters")
     add_format(parser)
     add_database(parser)
 
 
 def run(context: Context) -> None:
-    """List the locks, with their holders and waiters."""
     locks = context.status()["locks"]
     context.write(json.dumps(locks, indent=2) if context.options["format"] == "json" else "\n".join(_lines(locks)))
 

@@ -12,7 +12,6 @@ from ..serve.hosting import POLL_SECONDS, Hosting
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "node",
         help="host the nodes of a cluster and of those that follow it, without serving pages, until SIGTERM or "
@@ -22,7 +21,6 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Host until SIGTERM or SIGINT."""
     stop = StopSignals(signal.SIGTERM, signal.SIGINT)
     with Hosting(with_followers(context.alias), context.write) as hosting:
         told = ""

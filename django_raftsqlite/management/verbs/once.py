@@ -15,10 +15,8 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     add_database(once.add_verb(verbs))
 
 
 def run(context: Context) -> None:
-    """Run the command, and exit with its exit status."""
     sys.exit(once.run(context.command, context.config, {**context.options, "database": context.alias}))

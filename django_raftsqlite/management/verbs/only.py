@@ -22,10 +22,8 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     add_database(only.add_verb(verbs))
 
 
 def run(context: Context) -> None:
-    """Run the command, and exit with its exit status."""
     sys.exit(only.run(context.command, context.config, {**context.options, "database": context.alias}))

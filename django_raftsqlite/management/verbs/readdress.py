@@ -10,7 +10,6 @@ from ..members import address_in
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "readdress",
         help="change the addresses of all members; run it on each member while all are stopped",

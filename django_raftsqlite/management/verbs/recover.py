@@ -13,7 +13,6 @@ from ..members import address_in
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "recover",
         help="start a new cluster from this node's data, when more than half of the voters are lost for good, or "

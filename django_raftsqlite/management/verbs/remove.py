@@ -8,7 +8,6 @@ from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("remove", help="remove a member, whether it is running or not")
     parser.add_argument("address", metavar="HOST:PORT", help='its OPTIONS["node"]')
     add_timeout(parser, CHANGE_TIMEOUT_SECONDS)
@@ -16,5 +15,4 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Ask the leader to remove the member."""
     change_members(context, "remove")

@@ -25,7 +25,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "restore",
         help="go back to a backup or a point in time, losing everything written since; an empty site gets everything "
@@ -68,7 +67,6 @@ def add(verbs: Verbs) -> None:
 
 @backup_errors()
 def run(context: Context) -> None:
-    """Restore the backup or the moment that the arguments name."""
     options = context.options
     target = Target(options["to_index"], options["to"])
     asked = None if target == NEWEST else target

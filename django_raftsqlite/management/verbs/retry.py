@@ -7,7 +7,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "retry",
         help="retry a stuck node's failed log entry now, without waiting for the next attempt; exit status 1 if it "
@@ -18,6 +17,5 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Ask the process that hosts the node to try the entry that it could not apply."""
     with context.attach() as node:
         context.write(node.retry(timeout=context.options["timeout"]))

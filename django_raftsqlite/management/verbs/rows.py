@@ -35,7 +35,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "rows", help="bring back rows from a point in time, with the rows and files that were deleted along with them"
     )
@@ -85,7 +84,7 @@ def run(context: Context) -> None:
         else:
             _write(cluster, lost, time, added)
             if switched:
-                cluster.command.stderr.write(
+                cluster.warn(
                     'These rows were stored with another OPTIONS["compatibility"], so lookups may miss them, and an '
                     f"amount may be rounded differently. Run: manage.py raft compatibility --database {cluster.alias}"
                 )
@@ -140,7 +139,7 @@ def _show(cluster: Context, lost: LostRows) -> None:
             f"nothing was changed: {', '.join(map(str, lost.changed))} still exists, with other values. Add "
             "--overwrite to replace them"
         )
-    needed, warn = {*lost.needed}, cluster.command.stderr.write
+    needed, warn = {*lost.needed}, cluster.warn
     for say, title, lines in (
         (cluster.inform, "Rows to bring back", _listed(row for row in lost.missing if row not in needed)),
         (warn, "Rows to bring back only because others need them", _listed(lost.needed)),
@@ -199,7 +198,7 @@ def _bring_files(cluster: Context, rows: Sequence[Row], time: datetime) -> None:
                 histories[storage.database] = History(store, time.timestamp())
             holder, present = histories[storage.database].holder(name), store.find(name)
             if holder is None:
-                cluster.command.stderr.write(f"the file {name!r} of {row} is gone, so its {field.name} is empty")
+                cluster.warn(f"the file {name!r} of {row} is gone, so its {field.name} is empty")
                 row.values[field.column] = ""
             elif holder.entry != present:
                 content = store.read(holder.entry, 0, holder.entry.size)

@@ -9,7 +9,7 @@ import re
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -52,7 +52,6 @@ STRAY = ("USR2", "ALRM", "VTALRM", "PROF", "IO", "PWR", "STKFLT", "XCPU", "TTIN"
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "serve", help="run this machine: the nodes of all clusters, the web server, workers and nightly backups"
     )
@@ -189,7 +188,7 @@ def _serve(context: Context) -> None:
             backup=_backup(context.options, environment),
             grace=context.options["grace"],
             announce=announce,
-            reloaded=_reporter(context, control),
+            reloaded=partial(_report_reload, context, control),
             obstacle=ReleaseCheck().obstacle,
         )
         try:
@@ -221,14 +220,11 @@ def _announce(context: Context, text: str) -> None:
                 os.dup2(nowhere.fileno(), 1)
 
 
-def _reporter(context: Context, control: ControlFile) -> Callable[[Outcome], None]:
-    def report(outcome: Outcome) -> None:
-        text = "reloaded" if outcome.problem is None else f"not reloaded, because {outcome.problem}"
-        _announce(context, text)
-        context.notify(f"STATUS={text}")
-        control.note_reload(outcome)
-
-    return report
+def _report_reload(context: Context, control: ControlFile, outcome: Outcome) -> None:
+    text = "reloaded" if outcome.problem is None else f"not reloaded, because {outcome.problem}"
+    _announce(context, text)
+    context.notify(f"STATUS={text}")
+    control.note_reload(outcome)
 
 
 def _environment(options: Mapping[str, Any]) -> dict[str, str]:

@@ -7,7 +7,6 @@ from ..context import Context
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "snapshot",
         help="flush the database file to disk and truncate this node's Raft log; this is not a backup, and it "
@@ -18,6 +17,5 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Ask the process that hosts the node to truncate its log."""
     with context.attach() as node:
         context.write(node.snapshot(timeout=context.options["timeout"]))

@@ -31,7 +31,6 @@ FOUNDING_SECONDS = 10.0
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "status",
         help="show whether all clusters are healthy, and the details of those that are not; exit status 1 if the "
@@ -122,7 +121,7 @@ def _watch(context: Context) -> None:
             try:
                 _show(context)
             except CommandError as error:  # the node may be restarting
-                context.command.stderr.write(str(error))
+                context.warn(str(error))
             time.sleep(WATCH_POLL_SECONDS)
 
 

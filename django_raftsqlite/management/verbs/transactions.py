@@ -10,7 +10,6 @@ from ..text import at_work
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "transactions",
         help="list the transactions of all nodes that hold or await the write lease or row locks",
@@ -20,7 +19,6 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """List the transactions of all nodes."""
     status = context.status()
     context.write(
         json.dumps(status["transactions"], indent=2) if context.options["format"] == "json" else at_work(status)

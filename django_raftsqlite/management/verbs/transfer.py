@@ -8,7 +8,6 @@ from ..members import CHANGE_TIMEOUT_SECONDS, change_members
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser("transfer", help="make another voter the leader")
     parser.add_argument("address", metavar="HOST:PORT", nargs="?", default="", help="default: the best-suited voter")
     add_timeout(parser, CHANGE_TIMEOUT_SECONDS)
@@ -16,5 +15,4 @@ def add(verbs: Verbs) -> None:
 
 
 def run(context: Context) -> None:
-    """Ask the leader to hand over."""
     change_members(context, "transfer")

@@ -11,7 +11,6 @@ from ..context import Context, command_errors
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "unlock",
         help="take a lock away from its holder, whose further writes under it are refused; exit status 1 if the lock "

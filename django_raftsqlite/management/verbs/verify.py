@@ -19,7 +19,6 @@ POLL_SECONDS = 0.2
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb and its arguments."""
     parser = verbs.add_parser(
         "verify",
         help="compare the full content of all members at one log index while they keep running; exit status 1 "
