@@ -23,7 +23,7 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 from ..common.clock import monotonic
 from ..exceptions import Error, Unavailable
 from ..gateway import Gateway, gateway
-from ..gateway.batches import STALLED_SECONDS, count_dropped
+from ..gateway.batches import STALLED_SECONDS, count_dropped, require_results
 from ..gateway.connections import has_node
 from ..gateway.relay import Relayed
 from . import table
@@ -171,8 +171,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         process = self._process()
         if process.inbox.owns(channel):
             process.inbox.leave(group, channel, self.expiry)
-            return
-        if "!" in channel:
+        elif "!" in channel:
             await self._write(process, table.INSERT, _row(Kind.LEAVE, group, channel, self.group_expiry), wait=True)
         else:
             await self._write(process, table.DISCARD_MEMBER, (group, channel), wait=True)
@@ -271,9 +270,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
         rows = node.rows(table.NEXT, (channel, now)) if node.rows(TABLE.lookup) else []
         for number, member, expires, body in rows:
             take = (table.TAKE_DIRECT, (number,)) if member is None else (table.TAKE_AS_MEMBER, (number, member))
-            (answer,) = node.batches.execute([take])
-            if isinstance(answer, Exception):
-                raise answer
+            (answer,) = require_results(node.batches.execute([take]))
             if answer.rowcount:  # otherwise another process was faster
                 inbox.put(channel, (expires - now) / 1000, body)
         return bool(rows)
@@ -281,9 +278,7 @@ class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     def _flush(self, process: _Process) -> None:
         process.outbox.drain(0, process.node.config.timeout)
         asked = [*TABLE.statements, (table.CLEAR, ()), (table.INSERT, _row(Kind.FLUSH, "", "", self.expiry))]
-        for answer in process.node.batches.execute(asked, atomic=False):
-            if isinstance(answer, Exception):
-                raise answer
+        require_results(process.node.batches.execute(asked, atomic=False))
         process.inbox.catch_up()
 
 

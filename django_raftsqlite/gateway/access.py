@@ -88,7 +88,6 @@ class Gateway:
 
     @property
     def config(self) -> NodeConfig:
-        """The configuration that the node was opened with."""
         return self._node.config
 
     @property

@@ -12,9 +12,9 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from multiprocessing.util import Finalize
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 from ..common.clock import monotonic
 from ..common.interruptions import Condition, is_done, raise_if_interruption
@@ -106,6 +106,14 @@ def check(statements: Sequence[Asked]) -> None:
     for sql, _ in statements:
         if (verb := traits(sql).verb) in _REFUSED:
             raise ProgrammingError(f"{verb} is not allowed in a batch: an atomic batch is already a transaction")
+
+
+def require_results(answers: list[Answer]) -> list[Result]:
+    """Return the results of a batch, or raise its first error."""
+    for answer in answers:
+        if isinstance(answer, Exception):
+            raise answer
+    return cast("list[Result]", answers)
 
 
 class Sender:
@@ -358,12 +366,9 @@ class Sender:
         """Run one batch on a new connection, so that no connection state carries over to later batches."""
         run = _run_all if batch.atomic and len(batch.statements) > 1 else _run_each
         try:
-            connection = Connection(self._ordered, timeout=self._timeout, patient=False)
-            try:
+            with closing(Connection(self._ordered, timeout=self._timeout, patient=False)) as connection:
                 connection.fences = batch.fences
                 answers = run(connection, batch)
-            finally:
-                connection.close()
         except Exception as error:
             batch.answers.set_exception(error)
         else:
@@ -434,6 +439,7 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
             connection.execute("BEGIN IMMEDIATE")
             work()
             connection.commit()
+            return
         except TransactionConflict:
             connection.rollback()
             if monotonic() >= deadline:
@@ -441,8 +447,6 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
         except BaseException:
             connection.rollback()
             raise
-        else:
-            return
 
 
 @contextmanager
@@ -517,7 +521,6 @@ class _Dropped:
         self._told = -TOLD_EVERY
 
     def add(self, why: Exception) -> None:
-        """Count one dropped write, and log the count unless the last message was too recent."""
         self._count += 1
         now = monotonic()
         if now - self._told >= TOLD_EVERY:
@@ -534,11 +537,10 @@ _senders: dict[Node, Sender] = {}
 def sender(node: Node, timeout: float) -> Sender:
     """Return this process's only Sender for ``node``. The Sender is closed automatically before the node closes."""
     with _mutex:
-        found = _senders.get(node)
-        if found is None:
-            found = _senders[node] = Sender(node, timeout)
+        if node not in _senders:
+            _senders[node] = Sender(node, timeout)
             node.before_close.append(lambda: _close(node))
-        return found
+        return _senders[node]
 
 
 def flush_fenced(node: Node, fence: Fence) -> None:

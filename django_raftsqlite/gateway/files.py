@@ -25,7 +25,6 @@ class DatabaseFile(NamedTuple):
     registrars: tuple[Registrar, ...]
 
     def open_reader(self) -> Connection:
-        """Open a read-only connection."""
         return open_reader(self.path, self.registrars)
 
     def overlay(self) -> AbstractContextManager[Connection]:

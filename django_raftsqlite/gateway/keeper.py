@@ -55,7 +55,6 @@ class Keeper:
         select.select([self._process.stdout], [], [], STARTUP_SECONDS)  # The pipe is never read, and stays ready.
 
     def close(self) -> None:
-        """Kill the keeper process, and wait for its exit."""
         with self._process:  # closes the pipes, and waits
             self._process.kill()
 

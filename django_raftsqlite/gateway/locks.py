@@ -73,19 +73,14 @@ class Held:
     """
 
     def __init__(
-        self,
-        node: Node,
-        request: LockRequest,
-        token: int,
-        renewed: float,
-        tell: Callable[[float], object] = lambda _renewed: None,
+        self, node: Node, request: LockRequest, token: int, renewed: float, tell: Callable[[float], object]
     ) -> None:
         self.fence = Fence(request.name, token)
         self.lease = request.lease / 1000
         self.renewed = renewed
         self.lost: str | None = None
         self._node = node
-        self._request = request._replace(act=LockAction.RENEW)
+        self.renewal = request._replace(act=LockAction.RENEW)
         self.tell = tell
         self._over = threading.Event()
         self._release_later = False
@@ -93,11 +88,6 @@ class Held:
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {request.name}", daemon=True)
         start_thread(self._thread)
         node.before_close.append(self.release)
-
-    @property
-    def renewal(self) -> LockRequest:
-        """The request that renews the lock."""
-        return self._request
 
     def check(self) -> None:
         """Confirm with the leader that the lock is still held, without writing or waiting for a transaction.
@@ -120,7 +110,7 @@ class Held:
         """Renew the lock once. Raise LockLost, or the errors of :meth:`Node.request_lock`."""
         sent = boottime()
         if self.lost is None:
-            token, who = _send(self._node, self._request, renewal_timeout(self.lease, self._node.config.timeout))
+            token, who = _send(self._node, self.renewal, renewal_timeout(self.lease, self._node.config.timeout))
             if token == self.fence.token:
                 self._note(sent)
                 return
@@ -163,14 +153,14 @@ class Held:
         self._over.set()
         with contextlib.suppress(ValueError):
             self._node.before_close.remove(self.release)
-        if wait and self.lost is None and not _leave(self._node, self._request, RELEASE_TIMEOUT_SECONDS, claim):
+        if wait and self.lost is None and not _leave(self._node, self.renewal, RELEASE_TIMEOUT_SECONDS, claim):
             # Another transaction may have the write lease for longer than the caller should wait.
             with contextlib.suppress(RuntimeError):  # Without a thread, the lock is free when its lease ends.
                 start_thread(threading.Thread(target=self._release_eventually, name=self._thread.name, daemon=True))
 
     def _release_eventually(self) -> None:
         """Retry the release for the length of one lease. The loop pauses, as attempts fail at once in an outage."""
-        deadline, release = monotonic() + self.lease, self._request._replace(act=LockAction.RELEASE)
+        deadline, release = monotonic() + self.lease, self.renewal._replace(act=LockAction.RELEASE)
         with contextlib.suppress(Error):
             while (left := deadline - monotonic()) > 0:
                 with contextlib.suppress(Unavailable):

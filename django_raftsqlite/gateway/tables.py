@@ -29,7 +29,6 @@ class OwnTable:
         return f"no such table: {self.name}" in str(error)
 
     def exists(self, cursor: Any) -> bool:
-        """Return whether the cursor sees the table."""
         return bool(cursor.execute(self.lookup).fetchall())
 
     def create(self, cursor: Any) -> None:

@@ -65,7 +65,7 @@ def texts() -> list[str]:
 
 def die(held: module.Held) -> None:
     """As if the process was killed: nothing renews the lock, and nobody gives it back."""
-    held._held._request = held._held._request._replace(owner=b"x" * 16)
+    held._held.renewal = held._held.renewal._replace(owner=b"x" * 16)
     held._held.lost = "this process died"
 
 
