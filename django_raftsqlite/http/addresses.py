@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from ..common.shortages import outlives_shortages
 from ..exceptions import Error
 from ..gateway import Gateway, NodeConfig, OwnTable
+from ..gateway.batches import require_results
 
 logger = logging.getLogger("django_raftsqlite.http")
 
@@ -84,7 +85,5 @@ def _tell(node: Gateway, url: str | None, told: bytes | None) -> bytes | None:
     node.read_barrier(timeout=node.config.timeout)
     if _known(node).get(status["node"]) != url:
         row = (f"INSERT OR REPLACE INTO {_NAME} VALUES (?, ?)", (status["node"], url))
-        for answer in node.batches.execute([*_TABLE.statements, row]):
-            if isinstance(answer, Exception):
-                raise answer
+        require_results(node.batches.execute([*_TABLE.statements, row]))
     return lineage

@@ -48,6 +48,7 @@ _SAID: dict[type[Exception], str] = {
 _INTERNAL = "the node has an internal error"
 _OF_THE_STATEMENT = (Refused, ProgrammingError, NotSupportedError, DataError, ValueError, TypeError, OverflowError)
 
+_TYPES: dict[type, str] = {int: "integer", float: "real", str: "text", bytes: "text"}
 _TIMES = frozenset({"date", "datetime", "timestamp"})
 _TEXTS = ("varchar", "varying character", "nchar", "native character", "nvarchar", "clob")
 _UNREADABLE = "0001-01-01T00:00:00Z"
@@ -117,12 +118,8 @@ def logged(said: str, error: Exception) -> str:
     return f"{said} (error {number} in the node's log)"
 
 
-def results_of(told: Sequence[StatementOutcome], options: Options) -> list[dict[str, Any]]:
-    """Return the value of the response's ``results``."""
-    return [_result(each, options) for each in told]
-
-
-def _result(told: StatementOutcome, options: Options) -> dict[str, Any]:
+def result_of(told: StatementOutcome, options: Options) -> dict[str, Any]:
+    """Return one of the response's ``results``."""
     found, seconds, reads = told
     result: dict[str, Any] = {}
     match found:
@@ -157,7 +154,7 @@ def types_of(declared: Sequence[str], rows: Sequence[Row]) -> list[str]:
     """Return the declared types of columns. The type of an expression is that of its value in the first row."""
     if not rows:
         return list(declared)
-    return [kind or _type_of(value) for kind, value in zip(declared, rows[0], strict=True)]
+    return [kind or _TYPES.get(type(value), "") for kind, value in zip(declared, rows[0], strict=True)]
 
 
 def encode_rows(
@@ -211,17 +208,6 @@ def _by_name(names: Sequence[str], values: Sequence[object]) -> dict[str, object
     return dict(sorted(dict(zip(names, values, strict=True)).items()))
 
 
-def _type_of(value: object) -> str:
-    match value:
-        case int():
-            return "integer"
-        case float():
-            return "real"
-        case str() | bytes():
-            return "text"
-    return ""
-
-
 def _value(value: object, declared: str, options: Options) -> object:
     """Convert a SQLite value for JSON, according to its column's declared type."""
     if declared in _TIMES and isinstance(value, int | str):
@@ -252,7 +238,6 @@ def _time(value: int | str) -> str:
 
 
 def encode(value: object, *, pretty: bool = False) -> bytes:
-    """Return a value as JSON."""
     return b"".join(encode_in_pieces(value, pretty=pretty))
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -28,7 +27,7 @@ from ..exceptions import CommitOutcomeUnknown, OperationalError, Unavailable
 from ..gateway import Gateway, NodeConfig
 from ..sqlite.file.copying import NoSpace
 from .addresses import Advertised, urls_of
-from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, results_of
+from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest
 from .conditions import refuse_conditions
 from .copies import MAGIC, copy_of, load_file
@@ -43,8 +42,6 @@ from .running import Numbers, RequestRunner
 from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
 from .users import CREDENTIALS, TooManyChecks, Users, UsersFault
-
-logger = logging.getLogger("django_raftsqlite.http")
 
 JSON = "application/json; charset=utf-8"
 PLAIN = "text/plain; charset=utf-8"
@@ -89,7 +86,6 @@ class Api:
         self._sequence = time.time_ns() // 1000
 
     def __call__(self, request: HttpRequest, path: str) -> HttpResponseBase:
-        """Answer a request."""
         response: HttpResponseBase
         try:
             response = self._answer(request, path)
@@ -98,20 +94,14 @@ class Api:
         except (SuspiciousOperation, Refused) as error:
             response = _plain(400, f"{error}\n")
         except TooManyChecks:
-            response = _plain(503, "too many passwords are being checked\n")
-            response["Retry-After"] = "1"
+            response = _try_again("too many passwords are being checked\n")
         except UsersFault:
-            response = _plain(503, "the users file cannot be read: see the server's log\n")
-            response["Retry-After"] = "1"
-        except Unavailable as error:
-            nobody = error.reason in {"no leader", "no quorum"}
-            response = _plain(503, "leader not found\n" if nobody else f"{explain(error)}\n")
-            response["Retry-After"] = "1"
+            response = _try_again("the users file cannot be read: see the server's log\n")
         except CommitOutcomeUnknown as error:  # no 503, after which some clients send it again
             response = _json({"results": [{"error": explain(error)}]})
         except OUTAGES as error:
-            response = _plain(503, f"{explain(error)}\n")
-            response["Retry-After"] = "1"
+            nobody = isinstance(error, Unavailable) and error.reason in {"no leader", "no quorum"}
+            response = _try_again("leader not found\n" if nobody else f"{explain(error)}\n")
         except Exception as error:
             raise_if_interruption(error)
             response = _plain(500, f"{explain(error)}\n")
@@ -136,15 +126,18 @@ class Api:
             if not self._users.may(user, route.permissions):
                 return _plain(401, "")
         if request.method not in route.methods:
-            response = _plain(405, "")
-            response["Allow"] = ", ".join(route.methods)
-            return response
+            return HttpResponse(status=405, headers={"Content-Type": PLAIN, "Allow": ", ".join(route.methods)})
         if route.path != KEYS:
             refuse_conditions(request.headers, has_etag=False)
         request.encoding = "utf-8"  # for the query string, whatever the body's charset is
         query = request.GET.dict()
         options = replace(parse_options(query), seen=seen_by(request, self._alias))
-        answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
+        try:
+            answer = route.answer(self, ApiRequest(request, Gateway.open(self._config), user, path, query, options))
+        except StaleRead:
+            if route.path == KEYS:
+                return _plain(503, "stale read\n")
+            answer = _json({"results": [], "error": "stale read"})
         if path.startswith(("/db/", KEYS)) and answer.status_code < 300:
             hand_out(answer, self._alias, self._config, options.seen)
         return answer
@@ -168,21 +161,14 @@ class Api:
         else:
             body, kind = read_body(asking.http), asking.http.headers.get("Content-Type", "")
         runner = self._runner(asking, body)
-        units = runner.units(parse_statements(body, kind))
-        try:
-            return _tell(asking, runner.read(units))
-        except StaleRead:
-            return _json({"results": [], "error": "stale read"})
+        return _tell(asking, runner.read(runner.units(parse_statements(body, kind))))
 
     def _run(self, asking: ApiRequest, *, tables: bool) -> HttpResponse:
         body = read_body(asking.http)
         runner, key = self._runner(asking, body), asking.http.headers.get("Idempotency-Key")
         units = runner.units(parse_statements(body, asking.http.headers.get("Content-Type", "")))
         if key is None:
-            try:
-                return _tell(asking, runner.run(units, tables=tables))
-            except StaleRead:
-                return _json({"results": [], "error": "stale read"})
+            return _tell(asking, runner.run(units, tables=tables))
         said = (str(asking.http.method).encode(), asking.http.get_full_path().encode(), body)
         once = repeatable(asking.node, asking.user, key, *said)
         told: list[bytes] = []
@@ -200,9 +186,7 @@ class Api:
         except OtherRequest:
             return _plain(422, "this Idempotency-Key was already used for a different request\n")
         except CommitOutcomeUnknown as error:
-            response = _plain(503, f"{logged('outcome unknown: send it again with the same key', error)}\n")
-            response["Retry-After"] = "1"
-            return response
+            return _try_again(f"{logged('outcome unknown: send it again with the same key', error)}\n")
         failed = any(isinstance(each.found, Exception) for each in answers)
         return _tell(asking, answers) if failed else _indexed(asking, json.loads(told[0]))
 
@@ -242,8 +226,6 @@ class Api:
             asking.node.read_barrier(timeout=self._config.timeout)
         try:
             file = copy_of(asking.node, asking.query, self._hidden_from(asking.user))
-        except Refused as error:
-            return _plain(400, f"{error}\n")
         except (OSError, NoSpace, OperationalError, apsw.Error) as error:
             return _plain(500, f"{logged('the backup failed', error)}\n")
         kind = "application/sql" if asking.query.get("fmt", "").lower() == "sql" else "application/octet-stream"
@@ -294,41 +276,31 @@ class Api:
             if method == "GET":
                 catch_up(asking.node, asking.options, self._config.timeout)
             return answer_key(self._alias, path, asking.http, read_body(asking.http), asking.options.ttl)
-        except StaleRead:
-            return _plain(503, "stale read\n")
         except CommitOutcomeUnknown as error:  # here, clients go by the status alone
             return _plain(504, f"{explain(error)}\n")
 
     # ---- the node
 
     def readyz(self, asking: ApiRequest) -> HttpResponse:
-        """Report whether the node is ready."""
         timeout = min(asking.options.timeout or self._config.timeout, MAX_WAIT_SECONDS)
         ready, text = readiness(asking.node, asking.query, timeout)
         return _plain(200 if ready else 503, text)
 
     def nodes(self, asking: ApiRequest) -> HttpResponse:
-        """List the cluster's members."""
         members = members_of(asking.node.status(), asking.url, self._urls(asking))
         members = [member for member in members if member["voter"] or "nonvoters" in asking.query]
         new = asking.query.get("ver") == "2"
         return _json({"nodes": members} if new else {member["id"]: member for member in members}, asking.options)
 
     def leader(self, asking: ApiRequest) -> HttpResponse:
-        """Describe the leader."""
         members = members_of(asking.node.status(), asking.url, self._urls(asking))
         found = next((member for member in members if member["leader"]), None)
         return _plain(503, "leader not found\n") if found is None else _json(found, asking.options)
 
     def status(self, asking: ApiRequest) -> HttpResponse:
         """Report the node's status, or with `key=` a part of it."""
-        told: Any = status_of(
-            asking.node.status(),
-            asking.url,
-            self._urls(asking),
-            users=self._users is not None,
-            sequence=self._sequence,
-        )
+        status, urls = asking.node.status(), self._urls(asking)
+        told: Any = status_of(status, asking.url, urls, users=self._users is not None, sequence=self._sequence)
         for name in filter(None, asking.query.get("key", "").split(".")):
             if not isinstance(told, dict) or name not in told:
                 return _plain(404, "")
@@ -344,7 +316,7 @@ def _tell(asking: ApiRequest, told: list[StatementOutcome]) -> HttpResponse:
 
 
 def _answer_of(asking: ApiRequest, told: list[StatementOutcome]) -> dict[str, Any]:
-    answer: dict[str, Any] = {"results": results_of(told, asking.options)}
+    answer: dict[str, Any] = {"results": [result_of(each, asking.options) for each in told]}
     if asking.options.timings:
         answer["time"] = max(monotonic() - asking.began, 1e-9)
     return answer
@@ -365,6 +337,10 @@ async def _blocks(file: IO[bytes]) -> AsyncIterator[bytes]:
 
 def _plain(status: int, text: str) -> HttpResponse:
     return HttpResponse(text, status=status, content_type=PLAIN)
+
+
+def _try_again(text: str) -> HttpResponse:
+    return HttpResponse(text, status=503, headers={"Content-Type": PLAIN, "Retry-After": "1"})
 
 
 def _json(value: Any, options: Options | None = None) -> HttpResponse:

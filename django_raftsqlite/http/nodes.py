@@ -27,23 +27,20 @@ def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[di
 
     ``url`` is where the client reached this node, which stands in for the members that are missing from ``urls``.
     """
-    found = []
-    for member in status["members"]:
-        trip = member.get("round_trip") or 0.0
-        found.append(
-            {
-                "id": member["address"],
-                "api_addr": urls.get(member["address"], url),
-                "addr": member["address"],
-                "version": VERSION,
-                "voter": votes(member),
-                "reachable": bool(member["reachable"]),
-                "leader": member["address"] == status["leader"],
-                "time": trip,
-                "time_s": f"{trip * 1e6:.0f}µs",
-            }
-        )
-    return sorted(found, key=lambda member: str(member["id"]))
+    return [
+        {
+            "id": member["address"],
+            "api_addr": urls.get(member["address"], url),
+            "addr": member["address"],
+            "version": VERSION,
+            "voter": votes(member),
+            "reachable": bool(member["reachable"]),
+            "leader": member["address"] == status["leader"],
+            "time": (trip := member.get("round_trip") or 0.0),
+            "time_s": f"{trip * 1e6:.0f}µs",
+        }
+        for member in sorted(status["members"], key=lambda member: member["address"])
+    ]
 
 
 def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: bool, sequence: int) -> dict[str, Any]:
@@ -88,23 +85,23 @@ def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: b
 
 def readiness(node: Gateway, query: Mapping[str, str], timeout: float) -> tuple[bool, str]:
     """Return whether the node is ready, and the lines that `/readyz` answers."""
-    lines = ["[+]node ok"]
+    text = "[+]node ok"
     if "noleader" in query:
-        return True, lines[0]
+        return True, text
     status = node.status()
     found = obstacles(status, Demands(leader=True))
     if not status["leader"]:
-        return False, "\n".join([*lines, "[+]leader does not exist"])
+        return False, f"{text}\n[+]leader does not exist"
     if "no leader" in found:
-        return False, "\n".join([*lines, f"[+]leader not contactable: {status['leader']}"])
-    lines.append("[+]leader ok")
+        return False, f"{text}\n[+]leader not contactable: {status['leader']}"
+    text += "\n[+]leader ok"
     if found:
-        return False, "\n".join([*lines, "[+]store not ready"])
-    lines.append("[+]store ok")
+        return False, f"{text}\n[+]store not ready"
+    text += "\n[+]store ok"
     if "sync" in query:
         try:
             node.read_barrier(timeout=timeout)
         except Error:
-            return False, "\n".join([*lines, "[+]sync not done in time"])
-        lines.append("[+]sync ok")
-    return True, "\n".join([*lines, "[+]db ok"])
+            return False, f"{text}\n[+]sync not done in time"
+        text += "\n[+]sync ok"
+    return True, f"{text}\n[+]db ok"

@@ -18,10 +18,9 @@ def why_foreign(request: HttpRequest) -> str | None:
     host = request.META.get("HTTP_HOST")
     if host is not None and not _is_ours(host):
         return f"the host {host[:100]!r} is not in ALLOWED_HOSTS: add it there ('*' does not count)"
-    if request.headers.get("Sec-Fetch-Site", "none") not in {"none", "same-origin"}:
-        return "the request comes from a web page on another site"
     origin = request.headers.get("Origin")
-    if origin is not None and (host is None or origin.partition("://")[2].lower() != host.lower()):
+    other_origin = origin is not None and (host is None or origin.partition("://")[2].lower() != host.lower())
+    if other_origin or request.headers.get("Sec-Fetch-Site", "none") not in {"none", "same-origin"}:
         return "the request comes from a web page on another site"
     return None
 

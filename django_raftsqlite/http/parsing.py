@@ -94,9 +94,7 @@ def _ttl(query: Mapping[str, str]) -> float | None:
 
 def _duration(query: Mapping[str, str], name: str) -> float | None:
     """Parse a duration in Go's format (`250ms`, `1m30s`). Return None if it is missing or 0."""
-    text = query.get(name)
-    if text is None:
-        return None
+    text = query.get(name, "0")
     if text == "0":
         return None
     found = _PART.findall(text)
@@ -164,9 +162,11 @@ def _value(value: Any) -> SQLiteValue:
     match value:
         case bool():
             return int(value)
-        case int():
-            # As a literal of SQL: what does not fit 64 bits is a real.
-            return value if -(2**63) <= value < 2**63 else _real(value)
+        case int() if not -(2**63) <= value < 2**63:  # as a literal of SQL: what does not fit 64 bits is a real
+            try:
+                return float(value)
+            except OverflowError:
+                raise BadRequest("a number is out of range") from None
         case str():
             return value if (blob := _blob(value)) is None else blob
         case list():
@@ -192,10 +192,3 @@ def _blob(text: str) -> bytes | None:
     except ValueError:
         return None
     return found if 2 * len(found) + 3 == len(literal) else None  # fromhex() would take spaces
-
-
-def _real(value: int) -> float:
-    try:
-        return float(value)
-    except OverflowError:
-        raise BadRequest("a number is out of range") from None

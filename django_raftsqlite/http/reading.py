@@ -30,8 +30,6 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
 
 
 class _Request(NamedTuple):
-    """The settings that all statements of a request share."""
-
     options: Options
     hidden: Hidden
     room: Room

@@ -43,12 +43,11 @@ def rehearse(
         try:
             for checked in answers:
                 found.append(checked)
+            return found
         except OverLimit as error:
             if len(found) in fatal:
                 raise
             fatal[len(found)] = error  # it has ended the worker's task
-        else:
-            return found
 
 
 def _rehearse(

@@ -10,6 +10,7 @@ import hashlib
 from dataclasses import dataclass
 
 from ..gateway import Connection, Gateway, OwnTable
+from ..gateway.batches import require_results
 from .limits import LONGEST_KEY, MIB, MOST_KEPT, Refused
 from .parsing import BadRequest
 from .running import Ended
@@ -40,16 +41,15 @@ class OtherRequest(Ended):
 
 @dataclass(frozen=True, slots=True)
 class Repeatable:
-    """A request with an idempotency key. ``asked`` is a digest of the request's content."""
+    """A request with an idempotency key. ``name`` is its user and key, and ``asked`` is a digest of its content."""
 
     node: Gateway
-    user: str
-    key: str
+    name: tuple[str, str]
     asked: bytes
 
     def look(self, connection: Connection) -> None:
         """Raise AnsweredBefore or OtherRequest if the key is known."""
-        found = connection.execute(f"SELECT asked, answer FROM {ANSWERS} WHERE user = ? AND key = ?", self._name)
+        found = connection.execute(f"SELECT asked, answer FROM {ANSWERS} WHERE user = ? AND key = ?", self.name)
         for asked, answer in found.fetchall():
             raise AnsweredBefore(answer) if asked == self.asked else OtherRequest
 
@@ -63,11 +63,7 @@ class Repeatable:
         now = self.node.log_time(writes=True)
         # Before a restore, log time was another one.
         connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY_MS, now + DAY_MS))
-        connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self._name, self.asked, answer, now))
-
-    @property
-    def _name(self) -> tuple[str, str]:
-        return self.user, self.key
+        connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self.name, self.asked, answer, now))
 
 
 def repeatable(node: Gateway, user: str, key: str, *said: bytes) -> Repeatable:
@@ -75,10 +71,8 @@ def repeatable(node: Gateway, user: str, key: str, *said: bytes) -> Repeatable:
     if not 0 < len(key) <= LONGEST_KEY:
         raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
     if not node.rows(_TABLE.lookup):
-        for answer in node.batches.execute(_TABLE.statements):
-            if isinstance(answer, Exception):
-                raise answer
+        require_results(node.batches.execute(_TABLE.statements))
     digest = hashlib.sha256()
     for part in said:
         digest.update(len(part).to_bytes(8, "big") + part)
-    return Repeatable(node, user, key, digest.digest())
+    return Repeatable(node, (user, key), digest.digest())

@@ -192,9 +192,9 @@ class RequestRunner:
                 raise InternalTimeoutError
             return
         refusals = list(self._checked(units, together=True))
-        refused = next((each for each in refusals if each and not isinstance(each, OverLimit)), None)
-        if refused is not None:
-            raise refused
+        for refusal in refusals:
+            if refusal and not isinstance(refusal, OverLimit):
+                raise refusal
         over = next(filter(None, refusals), None)
         kept = [unit for unit, refusal in zip(units, refusals, strict=True) if refusal is None]
         if kept and not (over and self._options.atomic):
@@ -252,11 +252,8 @@ class RequestRunner:
             each = [next(answers) for _ in unit.parts]
             found = [unit.refusal, *(one.refusal for one in each)]
             if together or not unit.reads:
-                found += [
-                    needs_permission(f"using {one.wanted} in a write or its transaction")
-                    for one in each
-                    if one.wanted
-                ]
+                wanted = [one.wanted for one in each if one.wanted]
+                found += [needs_permission(f"using {name} in a write or its transaction") for name in wanted]
             if len(unit.parts) > 1 and unit.values:
                 found.insert(0, Refused("a string with several statements cannot have parameters"))
             yield next(filter(None, found), None)
@@ -284,9 +281,7 @@ class RequestRunner:
             some = list(group)
             try:
                 if refused:
-                    told += [
-                        StatementOutcome(refusal, 0.0, unit.reads) for unit, refusal in some if refusal is not None
-                    ]
+                    told += [StatementOutcome(refusal, 0.0, unit.reads) for unit, refusal in some if refusal]
                 elif reads:
                     told += self.read([unit for unit, _ in some])
                 elif some[0][0].unbounded:

@@ -11,7 +11,7 @@ import apsw
 
 from ..gateway import PREFIX, DatabaseFile, SQLiteConnection
 from ..sqlite.sql import pragmas
-from ..sqlite.text import CONTROL, DEFINING, tokens, traits, without_comments
+from ..sqlite.text import CONTROL, DEFINING, tokens, traits
 from .credentials import NOTHING, Hidden, named_table, refuse_implicit_joins
 from .limits import Refused
 
@@ -23,9 +23,6 @@ ANSWERS: Final = "raftsqlite_answers"
 
 LISTED: Final = "tables of clients"
 """A view that stands for SQLite's list of tables, on a connection for reads."""
-
-MARKER: Final = "raftsqlite:"
-"""The marker of the SQL comments with which the backend asks the driver for locks."""
 
 _NAMED: Final = frozenset(
     {
@@ -119,11 +116,6 @@ def check_text(sql: str) -> None:
         raise Refused(f"{verb} is not allowed here: add ?transaction to run a request as one transaction")
     if verb == "VACUUM" and [token.text.upper() for token in tokens(sql) if token.text != ";"] != ["VACUUM"]:
         raise Refused("only plain VACUUM is allowed here")
-
-
-def cleaned(sql: str) -> str:
-    """Remove a statement's comments if the driver could mistake one for its own."""
-    return without_comments(sql) if MARKER in sql else sql
 
 
 class Checked(NamedTuple):
@@ -226,11 +218,11 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
         check_text(sql)
         refuse_implicit_joins(sql, hidden)
         cursor = model.cursor()
-        if not defines:
-            cursor.exec_trace = lambda *_: False
         model.authorizer = rules
         if defines:
             model.set_progress_handler(lambda: True, STEPS)
+        else:
+            cursor.exec_trace = lambda *_: False
         # can_cache: a statement from the cache was authorized before.
         cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
     except Refused as refusal:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ..sqlite.text import statements, tokens, traits
+from ..sqlite.text import statements, tokens, traits, without_comments
 from .limits import Refused
 from .parsing import ClientStatement
-from .statements import cleaned
 
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
+_MARKER = "raftsqlite:"
+"""Marks the SQL comments with which the backend asks the driver for locks. A client's must not pass for one."""
 
 
 class Unit(NamedTuple):
@@ -29,8 +30,7 @@ class Unit(NamedTuple):
 
 def is_unbounded(sql: str) -> bool:
     """Return whether a statement may run, or return rows, without end."""
-    found = traits(sql)
-    words = {"SELECT"} if found.insert else {"SELECT", "RETURNING"}
+    words = {"SELECT"} if traits(sql).insert else {"SELECT", "RETURNING"}
     upper = sql.upper()
     return any(word in upper for word in words) and any(token.text.upper() in words for token in tokens(sql))
 
@@ -39,7 +39,7 @@ def units_of(asked: Sequence[ClientStatement]) -> list[Unit]:
     """Split the client's texts into statements, and leave out empty texts."""
     found = []
     for sql, values in asked:
-        parts = tuple(statements(cleaned(sql)))
+        parts = tuple(statements(without_comments(sql) if _MARKER in sql else sql))
         if parts:
             found.append(Unit(parts, values, all(traits(part).verb in _READS for part in parts)))
     return found

@@ -112,12 +112,7 @@ class Users:
     def may(self, name: str, permissions: Iterable[str]) -> bool:
         """Return whether all these permissions are granted to the user or to everybody."""
         users = self._users
-        granted = {
-            permission
-            for user in (users.get(name), users.get(EVERYBODY))
-            if user is not None
-            for permission in user.permissions
-        }
+        granted = {each for who in (name, EVERYBODY) if who in users for each in users[who].permissions}
         return ALL in granted or granted.issuperset(permissions)
 
     def _is_right(self, name: str, password: str) -> bool:

@@ -60,8 +60,6 @@ class Allowed:
 
 
 class _Finished(NamedTuple):
-    """The end of a task, with its exception if it failed."""
-
     error: Exception | None
 
 
@@ -107,7 +105,6 @@ class _Worker:
         )
 
     def close(self) -> None:
-        """End the process."""
         self.process.kill()
         self.process.wait()
         self.pipe.close()

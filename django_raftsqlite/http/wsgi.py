@@ -17,7 +17,6 @@ from .limits import MIB, MOST_BODY, MOST_CONNECTIONS, MOST_LOADED, SILENCE_SECON
 
 
 def application(api: Api) -> Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]:
-    """Return the API as a WSGI application."""
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         # Django would decode the query string with the body's charset, and fails on one such as "hex".
