@@ -14,7 +14,7 @@ import apsw
 from ..gateway import ENTRY_TIME, Result
 from ..gateway.connections import OpenTransaction
 from .owed import Key
-from .statements import ENTRIES, MARKS, Asked
+from .statements import ENTRIES, Asked
 
 
 class Joined:
@@ -46,14 +46,9 @@ class Joined:
             return []
 
     def execute(self, statements: Sequence[Asked], keys: Collection[Key]) -> list[Result]:
-        """Write these keys, and return the results."""
         self.keys.update(keys)
         now = self._now()
         return [self._run(sql, values, now) for sql, values in statements]
-
-    def create_tables(self) -> None:
-        """Create the tables, unless they exist."""
-        self.execute([*ENTRIES.statements, *MARKS.statements], ())
 
     def _run(self, sql: str, values: tuple[Any, ...], now: int) -> Result:
         # A transaction has no log entry yet, and must get the same answers if it is run again.

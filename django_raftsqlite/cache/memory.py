@@ -29,7 +29,6 @@ class MemoryStore:
         self._connection = memory_database(wall_time)
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """See Store."""
         try:
             with self._lock:
                 return self._connection.execute(sql, values).fetchall()
@@ -37,13 +36,11 @@ class MemoryStore:
             return []
 
     def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Any]]:  # noqa: ARG002
-        """See Batches."""
         answers: Future[list[Any]] = Future()
         answers.set_result(self.execute(statements))
         return answers
 
     def execute(self, statements: Sequence[Asked]) -> list[Any]:
-        """See Batches."""
         answers: list[Any] = []
         with self._lock:
             for sql, values in statements:
@@ -56,32 +53,28 @@ class MemoryStore:
         return answers
 
     def time(self) -> int:
-        """See Store."""
         return wall_time()
 
     def catch_up(self) -> None:
-        """See Store."""
+        pass
 
     def read_barrier(self, timeout: float) -> None:
-        """See Store."""
+        pass
 
     def availability(self) -> Availability:
-        """See Store."""
         return "leader"
 
     def on_close(self, callback: Callable[[], object]) -> None:
-        """See Store."""
+        pass
 
     def wrote(self) -> None:
-        """See Store."""
+        pass
 
     def has_protocol(self) -> bool:
-        """See Store."""
         return True
 
     def awaits_protocol(self) -> bool:
-        """See Store."""
         return False
 
     def note(self, what: str, count: int = 1) -> None:
-        """See Store."""
+        pass

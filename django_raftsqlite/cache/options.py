@@ -53,7 +53,6 @@ def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
 
 
 def alias_of(location: object) -> str:
-    """Return the database alias for a cache's LOCATION."""
     return str(location or "cache")
 
 
@@ -66,7 +65,6 @@ class SessionKeys(NamedTuple):
 
 @cache
 def session_keys(engine: str) -> SessionKeys:
-    """Return the key prefixes of a session engine."""
     standard = import_module(f"{SESSIONS}backends.cache").SessionStore
     if engine.startswith(SESSIONS):
         return SessionKeys((SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ())

@@ -140,7 +140,6 @@ class ProcessCache:
         return stored if expires is None or expires > self.now() else None
 
     def get_many(self, space: str, keys: Iterable[str]) -> dict[str, Stored]:
-        """Return the stored values of those keys that exist."""
         found: dict[str, Stored] = {}
         left: list[str] = []
         joined = self._joined_transaction() if self._joined else None
@@ -279,7 +278,7 @@ class ProcessCache:
         if not self.store.has_protocol():
             return None
         if not all(self.store.look(table.lookup, ()) for table in (ENTRIES, MARKS)):
-            joined.create_tables()
+            joined.execute([*ENTRIES.statements, *MARKS.statements], ())
         return joined.execute([*self.marks.raised(), *statements], keys)
 
     def keep_deleted(self, joined: Joined, keys: Iterable[Key], value: Stored | None = None) -> None:

@@ -185,13 +185,12 @@ class StandardCache(BaseCache):
             raise ValueError("set() takes nx=True or xx=True, not both")
         if nx or xx:
             return bool(self._put_if(ADD if nx else UPDATE, key, value, timeout, version))
-        if self._is_own_session(key):
-            if self._wait is False:
-                self._put({key: value}, UPDATE, timeout, version)
-            elif self._put_if(UPDATE, key, value, timeout, version) is False:
-                raise UpdateError
-        else:
+        if not self._is_own_session(key):
             self._put({key: value}, SET, timeout, version)
+        elif self._wait is False:
+            self._put({key: value}, UPDATE, timeout, version)
+        elif self._put_if(UPDATE, key, value, timeout, version) is False:
+            raise UpdateError
         return None
 
     def set_many(

@@ -79,7 +79,7 @@ class Store(Protocol):
 
 
 class NodeStore:
-    """The table on this machine's node. Reads use no Django connection, so they are outside any transaction."""
+    """The :class:`Store` on this machine's node. Reads use no Django connection, so are outside any transaction."""
 
     wall_clock = False
 
@@ -100,7 +100,6 @@ class NodeStore:
         return self._node.closed
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """See Store."""
         try:
             return self._read(self._node.rows, sql, values)
         except Error as error:
@@ -109,7 +108,6 @@ class NodeStore:
             return []
 
     def time(self) -> int:
-        """See Store."""
         return self._read(self._node.log_time)
 
     def _read(self, read: Callable[..., T], *arguments: object) -> T:
@@ -131,41 +129,30 @@ class NodeStore:
         return result
 
     def catch_up(self) -> None:
-        """See Store."""
         freshness = self._usage.freshness()
-        seen = freshness.seen
-        if freshness.level == "local" or (
-            freshness.level == "session" and (seen is None or seen.reached is not None)
-        ):
-            return
-        self._node.catch_up(freshness, self._node.config.timeout)
+        has_seen_more = freshness.seen is not None and freshness.seen.reached is None
+        if freshness.level != "local" and (freshness.level != "session" or has_seen_more):
+            self._node.catch_up(freshness, self._node.config.timeout)
 
     def read_barrier(self, timeout: float) -> None:
-        """See Store."""
         self._node.read_barrier(timeout=timeout)
 
     def availability(self) -> Availability:
-        """See Store."""
         return self._node.availability()
 
     def on_close(self, callback: Callable[[], object]) -> None:
-        """See Store."""
         self._node.on_close(callback)
 
     def wrote(self) -> None:
-        """See Store."""
         self._usage.wrote()
 
     def has_protocol(self) -> bool:
-        """See Store."""
         return self._node.has_log_time()
 
     def awaits_protocol(self) -> bool:
-        """See Store."""
         return self._node.expects_log_time()
 
     def note(self, what: str, count: int = 1) -> None:
-        """See Store."""
         self._node.note(what, count)
 
 
@@ -184,15 +171,12 @@ class TestDatabaseStore(NodeStore):
         self.batches = self
 
     def time(self) -> int:
-        """See Store."""
         return wall_time()
 
     def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Answer]]:
-        """See Batches."""
         return self._node.batches.send(_at_wall_time(statements), patient=patient)
 
     def execute(self, statements: Sequence[Asked]) -> list[Answer]:
-        """See Batches."""
         return self._node.batches.execute(_at_wall_time(statements))
 
 

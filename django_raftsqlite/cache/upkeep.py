@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ..gateway import uptime
@@ -26,15 +27,13 @@ class Limits(NamedTuple):
     share: int
 
 
+@dataclass(slots=True)
 class _Room:
     """The entries and bytes that may be written before the next check of the size."""
 
-    __slots__ = ("entries", "size", "until")
-
-    def __init__(self) -> None:
-        self.entries: float = 0
-        self.size: float = 0
-        self.until = 0
+    entries: float = 0
+    size: float = 0
+    until: int = 0
 
 
 class Upkeep:
