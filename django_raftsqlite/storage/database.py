@@ -17,8 +17,8 @@ from .. import exceptions
 from ..common.clock import monotonic
 from ..consistency import AliasUsage
 from ..errors import ErrorWrapper
-from ..gateway import LOCAL, Registry, Result, from_reader, gateway, memory_database
-from ..gateway.batches import Asked
+from ..gateway import LOCAL, Registry, from_reader, gateway, memory_database
+from ..gateway.batches import Asked, require_results
 from ..gateway.connections import has_node
 
 COPIES = 4
@@ -63,11 +63,9 @@ class NodeDatabase:
 
     @property
     def closed(self) -> bool:
-        """Whether the node was closed."""
         return self._node.closed
 
     def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """Return the rows of a SELECT."""
         with _django_errors:
             return self._node.rows(sql, values)
 
@@ -81,10 +79,7 @@ class NodeDatabase:
         """Commit all statements or none, and return how many rows the last one changed."""
         self._usage.wrote()
         with _django_errors:
-            answer = self._node.batches.execute(statements)[-1]
-            if not isinstance(answer, Result):
-                raise answer
-        return answer.rowcount
+            return require_results(self._node.batches.execute(statements))[-1].rowcount
 
     def temporary_folder(self) -> Path:
         """Return a folder with room for temporary files."""
@@ -149,13 +144,11 @@ class MemoryDatabase:
         self._connection = memory_database(lambda: 0)
 
     def rows(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """Return the rows of a statement."""
         with self.reading() as connection:
             return connection.execute(sql, values).fetchall()
 
     @contextmanager
     def reading(self) -> Iterator[apsw.Connection]:
-        """See NodeDatabase."""
         with self._lock, _django_errors:
             try:
                 yield self._connection
@@ -163,7 +156,6 @@ class MemoryDatabase:
                 raise from_reader(error) from error
 
     def write(self, statements: Sequence[Asked]) -> int:
-        """See NodeDatabase."""
         with self._lock:
             with self._connection:
                 for statement in statements:

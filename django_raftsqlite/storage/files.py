@@ -121,12 +121,11 @@ class Draft(io.BufferedRandom):
             pieces = chain(() if present is None else store.read(present, 0, size), self._pieces(start, end))
             try:
                 store.save(self._name, pieces, size=size + end - start, rename=self._refuse, replaces=present)
+                return
             except FileChanged:
                 if monotonic() >= deadline:
                     raise
                 time.sleep(random.uniform(0, monotonic() - began))  # so that the same writers do not collide again
-            else:
-                return
 
     def _refuse(self) -> NoReturn:
         if self._kind == "x":

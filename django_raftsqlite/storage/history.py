@@ -109,13 +109,7 @@ class History:
             (_DISPLACE, (now, self._store.keep_deleted, entry.name, entry.id)),
             (_REVIVE, (entry.id,)),
         ]
-        try:
-            return self._store.database.write(batch) == 1
-        except OperationalError as error:
-            if not GAPS.is_missing(error):
-                raise
-        self._store.database.write(GAPS.statements)
-        return self._store.database.write(batch) == 1
+        return self._store._write(batch, GAPS) == 1
 
     def _rows(self, table: OwnTable, sql: str, *values: Any) -> list[Any]:
         database = self._store.database

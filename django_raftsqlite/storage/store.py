@@ -88,7 +88,6 @@ class FileChanged(OperationalError):
 
     @classmethod
     def of(cls, name: str) -> FileChanged:
-        """Return the error for the file with this name."""
         return cls(f"{name!r} was not saved: it was changed or deleted while it was open. Open it, and try again.")
 
 
@@ -179,7 +178,6 @@ class Store:
                 return blob.read()
 
     def read(self, entry: Entry, start: int, end: int) -> Iterator[bytes]:
-        """Yield the bytes from ``start`` up to ``end``."""
         for offset in range(start - start % CHUNK, end, CHUNK):
             yield self.chunk(entry, offset // CHUNK)[max(start - offset, 0) : end - offset]
 
@@ -344,13 +342,13 @@ class Store:
                 raise
             return []
 
-    def _write(self, statements: list[Asked]) -> int:
+    def _write(self, statements: list[Asked], table: OwnTable = TABLES) -> int:
         try:
             return self.database.write(statements)
         except DatabaseError as error:
-            if not TABLES.is_missing(error):
+            if not table.is_missing(error):
                 raise
-        self.database.write(TABLES.statements)
+        self.database.write(table.statements)
         return self.database.write(statements)
 
 
