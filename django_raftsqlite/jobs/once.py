@@ -64,7 +64,6 @@ class Run(NamedTuple):
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
-    """Add the verb, and return its parser."""
     once = verbs.add_parser(
         "once",
         help="run a command on one machine of the cluster in each period: start this from the cron of all of them, "
@@ -159,20 +158,17 @@ def _latest_run(alias: str, name: str) -> tuple[Run | None, int]:
 
 def _record(held: Held, alias: str, name: str, run: Run) -> None:
     """Record a run. The write is idempotent, so it is repeated until it succeeds or the lock is lost."""
-
-    def write() -> None:
-        with serializable(connections[alias]), held.atomic(), connections[alias].cursor() as cursor:
-            if not _TABLE.exists(cursor):
-                _TABLE.create(cursor)
-            cursor.execute(f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run])
-
     give_up = monotonic() + RECORD_TIMEOUT_SECONDS
     while True:
         try:
-            write()
+            with serializable(connections[alias]), held.atomic(), connections[alias].cursor() as cursor:
+                if not _TABLE.exists(cursor):
+                    _TABLE.create(cursor)
+                cursor.execute(
+                    f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run]
+                )
+            return
         except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
             if monotonic() > give_up:
                 raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
             time.sleep(PAUSE_SECONDS)
-        else:
-            return

@@ -34,7 +34,6 @@ FOR_EVER_SECONDS = 10 * 365 * 86400.0
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
-    """Add the verb, and return its parser."""
     only = verbs.add_parser(
         "only",
         help="run a command on one machine of the cluster at a time: start this on all of them. It exits with the "

@@ -11,7 +11,9 @@ import uuid
 from argparse import ArgumentParser
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
+from math import inf
 from traceback import format_exception, walk_tb
 from typing import TYPE_CHECKING, Any
 
@@ -66,7 +68,6 @@ _UNFINISHED = Q(status__in=["READY", "RUNNING"]) | Q(status="FAILED", exception_
 
 
 def add_verb(verbs: Any) -> ArgumentParser:
-    """Add the sub-command."""
     worker: ArgumentParser = verbs.add_parser(
         "worker",
         help="run the tasks of django-tasks-db, including those left by a worker that was lost",
@@ -150,6 +151,7 @@ def _queue_names(option: str, given: Sequence[str] | None, known: Collection[str
     return names
 
 
+@dataclass(eq=False)
 class Worker:
     """Claims one task after the other, under a lock that tells others whether it lives.
 
@@ -157,41 +159,32 @@ class Worker:
     new lock, and withdraws the attempts of its former ones: only deaths add up to a failure. Used by one thread.
     """
 
-    def __init__(
-        self,
-        using: str,
-        backend: str,
-        queues: Sequence[str],
-        *,
-        excluded: Sequence[str],
-        attempts: int,
-        lease: float,
-        batch: bool,
-        most: int | None,
-        stopped: Callable[[float], bool],
-    ) -> None:
+    using: str
+    backend: str
+    queues: Sequence[str]
+    _: KW_ONLY
+    excluded: Sequence[str]
+    attempts: int
+    lease: float
+    batch: bool
+    most: int | None
+    stopped: Callable[[float], bool]
+
+    def __post_init__(self) -> None:
         from django_tasks_db.models import DBTaskResult  # noqa: PLC0415 - needs the app
 
-        self._tasks = DBTaskResult.objects.using(using).filter(backend_name=backend)
-        self._backend = backend
-        self._queues = queues
-        self._excluded = excluded
-        self._attempts = attempts
+        self._tasks = DBTaskResult.objects.using(self.using).filter(backend_name=self.backend)
         self._former_names: set[str] = set()
         self._unstored: tuple[DBTaskResult[Any, Any], dict[str, Any]] | None = None
-        self._batch = batch
-        self._tasks_left = most
-        self._stopped = stopped
-        self._using = using
-        self._lease = lease
+        self._tasks_left = inf if self.most is None else self.most
         self._orphans_checked = 0.0
 
     def run(self) -> None:
         """Run tasks until the worker is stopped, or until ``--batch`` or ``--max-tasks`` ends it."""
-        while not self._stopped(0):
+        while not self.stopped(0):
             name = PREFIX + uuid.uuid4().hex
             try:
-                with connections[self._using].wrap_database_errors, self._lock(name) as (held, keeper):
+                with connections[self.using].wrap_database_errors, self._lock(name) as (held, keeper):
                     logger.info("%s is waiting for tasks", name)
                     self._work(name, held, keeper)
                 return
@@ -201,40 +194,39 @@ class Worker:
                 raise  # each further attempt would hold up the whole cluster
             except OperationalError as error:
                 logger.warning("cannot claim tasks, retrying: %s", error)
-                self._stopped(POLL_SECONDS)
+                self.stopped(POLL_SECONDS)
 
     @contextmanager
     def _lock(self, name: str) -> Iterator[tuple[Held, Keeper]]:
-        node = gateway(self._using)
-        held = node.lock(name, lease=self._lease, wait=node.config.timeout)
+        node = gateway(self.using)
+        held = node.lock(name, lease=self.lease, wait=node.config.timeout)
         try:
             with closing(Keeper(node.config, held)) as keeper:
-                yield Held(held, self._using), keeper
+                yield Held(held, self.using), keeper
         finally:
             self._former_names.add(name)
             held.release()
 
     @contextmanager
     def _atomic(self, held: Held) -> Iterator[None]:
-        with serializable(connections[self._using]), held.atomic():
+        with serializable(connections[self.using]), held.atomic():
             yield
 
     def _work(self, name: str, held: Held, keeper: Keeper) -> None:
-        node = gateway(self._using)
+        node = gateway(self.using)
         # raft serve stops the workers of a machine that has missed a deploy, but may notice that a second later.
         while (release := installed_release()) and is_outdated(release, node.status()):
-            if self._stopped(POLL_SECONDS) or self._batch:
+            if self.stopped(POLL_SECONDS) or self.batch:
                 return
         self._resume(held)
-        if was_idle := not self._batch:
+        if was_idle := not self.batch:
             self._pause(node.config)
-        while not self._stopped(0) and self._tasks_left != 0:
+        while not self.stopped(0) and self._tasks_left != 0:
             close_old_connections()
-            index = node.wait_for_entry(
-                0, timeout=POLL_SECONDS
-            )  # at once, unless another process takes over the node
-            if monotonic() - self._orphans_checked > self._lease and (
-                self._batch or is_due(node.config, f"orphans of {self._backend!r}", POLL_SECONDS)
+            # Returns at once, unless another process takes over the node.
+            index = node.wait_for_entry(0, timeout=POLL_SECONDS)
+            if monotonic() - self._orphans_checked > self.lease and (
+                self.batch or is_due(node.config, f"orphans of {self.backend!r}", POLL_SECONDS)
             ):
                 self._requeue_orphans(name, held)
             task = self._claim(name, held)
@@ -242,11 +234,10 @@ class Worker:
                 make_due(node.config, self._poll, PAUSE[0])
             was_idle = task is None
             if task is not None:
-                if self._tasks_left is not None:
-                    self._tasks_left -= 1
+                self._tasks_left -= 1
                 keeper.wait_until_ready()
                 self._execute(task, held)
-            elif self._batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
+            elif self.batch and not self._ready().exists():  # a long transaction makes a claim skip all tasks
                 return
             else:
                 node.wait_for_entry(index, timeout=POLL_SECONDS)
@@ -254,25 +245,25 @@ class Worker:
 
     @property
     def _poll(self) -> str:
-        return repr((self._backend, sorted(self._queues), sorted(self._excluded)))
+        return repr((self.backend, sorted(self.queues), sorted(self.excluded)))
 
     def _pause(self, config: NodeConfig) -> None:
         """Wait until no other idle worker of the machine polls or claims, or all would try to claim each new task."""
         shortest, longest = PAUSE
-        while not self._stopped(random.uniform(shortest, longest)) and not is_due(config, self._poll, POLL_SECONDS):
+        while not self.stopped(random.uniform(shortest, longest)) and not is_due(config, self._poll, POLL_SECONDS):
             longest = min(longest * 1.5, LONGEST_PAUSE_SECONDS)
 
     def _ready(self) -> DBTaskResultQuerySet:
-        ready = self._tasks.ready().exclude(queue_name__in=self._excluded)
-        return ready.filter(queue_name__in=self._queues) if self._queues else ready
+        ready = self._tasks.ready().exclude(queue_name__in=self.excluded)
+        return ready.filter(queue_name__in=self.queues) if self.queues else ready
 
     def _claim(self, name: str, held: Held) -> DBTaskResult[Any, Any] | None:
         ready = self._ready()
-        with reads("local", using=self._using):  # an idle worker asks nothing of the leader, not even a read lease
+        with reads("local", using=self.using):  # an idle worker asks nothing of the leader, not even a read lease
             if not ready.exists():
                 return None
         task = None
-        for attempt in retry(using=self._using):
+        for attempt in retry(using=self.using):
             with attempt, self._atomic(held):
                 task = ready.get_locked()
                 if task is not None:
@@ -282,11 +273,11 @@ class Worker:
     def _requeue_orphans(self, name: str, held: Held) -> None:
         """Requeue each running task whose worker was lost, or never learned that its claim had succeeded."""
         self._orphans_checked = monotonic()
-        with reads("local", using=self._using):
+        with reads("local", using=self.using):
             running = [task for task in self._tasks.running() if task.worker_ids]
         if not running:
             return
-        alive = {each["name"] for each in gateway(self._using).status()["locks"] if each["holder"]}
+        alive = {each["name"] for each in gateway(self.using).status()["locks"] if each["holder"]}
         for task in running:
             owner = task.worker_ids[-1]
             if owner.startswith(PREFIX) and owner not in alive:
@@ -298,7 +289,7 @@ class Worker:
     def _note_loss(self, task: DBTaskResult[Any, Any], owner: str, held: Held) -> None:
         """Count an attempt, and make the task ready again or fail it."""
         lines = [*_losses(task), owner + LOST]
-        failed = len(lines) >= self._attempts
+        failed = len(lines) >= self.attempts
         changes: dict[str, Any] = {"status": "READY", "started_at": None}
         if failed:
             lines.append(f"{_WORKER_LOST}: {len(lines)} workers died while they ran this task; see --attempts")
@@ -328,12 +319,7 @@ class Worker:
                 lines = [line for line in _losses(task) if line.removesuffix(LOST) not in self._former_names]
                 changes: dict[str, Any] = {"traceback": "\n".join(lines)}
                 if task.status == "FAILED" or task.worker_ids[-1] in self._former_names:
-                    changes |= {
-                        "status": "READY",
-                        "started_at": None,
-                        "finished_at": None,
-                        "exception_class_path": "",
-                    }
+                    changes.update(status="READY", started_at=None, finished_at=None, exception_class_path="")
                 self._tasks.filter(pk=task.pk).update(**changes)
         self._former_names.clear()
 
@@ -375,7 +361,7 @@ class Worker:
         task, result = stored.task, stored.task_result
         task_started.send(sender=type(task.get_backend()), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
-        connection = connections[self._using]
+        connection = connections[self.using]
         begin_request()
         try:
             return normalize_json(task.call(*context, *result.args, **result.kwargs))
@@ -434,7 +420,7 @@ class Worker:
                 raise
             except OperationalError as error:
                 logger.warning("cannot store the result of task %s, retrying: %s", stored.pk, error)
-                if self._stopped(POLL_SECONDS):
+                if self.stopped(POLL_SECONDS):
                     raise
 
 

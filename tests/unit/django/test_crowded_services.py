@@ -166,7 +166,7 @@ def test_one_receiver_looks_for_each_message_of_a_named_channel(size, name, call
 def polls(folder, queues):
     """Return whether an idle worker polls after its first pause."""
     idle, stops = object.__new__(worker.Worker), [True, False]
-    idle._backend, idle._queues, idle._excluded, idle._stopped = "default", queues, (), lambda _: stops.pop()
+    idle.backend, idle.queues, idle.excluded, idle.stopped = "default", queues, (), lambda _: stops.pop()
     idle._pause(SimpleNamespace(folder=folder, mode=0o600))
     return bool(stops)
 
@@ -190,8 +190,8 @@ def test_no_idle_worker_polls_while_the_claim_of_another_is_under_way(tmp_path, 
         clock[0] += 0.1
         others_polled.append(polls(tmp_path, []))
 
-    first = Mock(_batch=False, _orphans_checked=math.inf, _lease=10, _backend="default", _queues=(), _excluded=())
-    first._stopped, first._claim = lambda _: bool(others_polled), let_another_try
+    first = Mock(batch=False, _orphans_checked=math.inf, lease=10, backend="default", queues=(), excluded=())
+    first.stopped, first._claim = lambda _: bool(others_polled), let_another_try
     first._poll, first._pause = worker.Worker._poll.fget(first), partial(worker.Worker._pause, first)
     worker.Worker._work(first, "a worker", None, None)
     let_another_try()

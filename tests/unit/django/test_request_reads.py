@@ -132,7 +132,7 @@ def test_a_question_that_was_already_under_way_does_not_count(barrier, event):
 
 def test_each_task_of_a_worker_is_a_request(barrier):
     worker, stored = object.__new__(Worker), MagicMock()
-    worker._using, stored.task.takes_context, stored.task.call = "default", False, read_twice
+    worker.using, stored.task.takes_context, stored.task.call = "default", False, read_twice
     worker._call(stored)
     worker._call(stored)
     assert barrier.call_count == 2

@@ -18,7 +18,7 @@ def finish(*answers):
     """Finish a successful task whose UPDATEs get these answers, and return what they were to store."""
     worker = object.__new__(Worker)
     worker._tasks, worker._mine, worker._announce = MagicMock(), MagicMock(), MagicMock()
-    worker._stopped = lambda _seconds: pytest.fail("it waits in order to try again")
+    worker.stopped = lambda _seconds: pytest.fail("it waits in order to try again")
     update = MagicMock(side_effect=answers)
     worker._tasks.filter().filter().update = worker._mine().update = update
     worker._atomic = nullcontext
@@ -40,7 +40,7 @@ def test_a_failure_that_is_aborted_too_is_raised():
 @pytest.mark.usefixtures("database")
 def test_an_idle_worker_reads_its_own_file_at_any_read_level(monkeypatch):
     worker = object.__new__(Worker)
-    worker._using, worker._ready = "default", Product.objects.all
+    worker.using, worker._ready = "default", Product.objects.all
     worker._tasks = MagicMock(running=Product.objects.all)
     monkeypatch.setattr(ProcessNode, "read_barrier", lambda *_, **__: pytest.fail("it asks the leader"))
     with reads("leader"):
