@@ -52,7 +52,6 @@ def migration_in(frame: FrameType) -> Migration | None:
 
 
 def file_of(migration: Migration) -> str:
-    """Return the path of a migration's source."""
     return getattr(inspect.getmodule(migration), "__file__", None) or "the migration"
 
 

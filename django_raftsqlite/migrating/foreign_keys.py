@@ -62,7 +62,6 @@ class WrittenTables:
         driver.write_observers.append(self._note)
 
     def close(self) -> None:
-        """Stop observing."""
         self.driver.write_observers.remove(self._note)
 
     @contextmanager
@@ -150,7 +149,6 @@ def _keys(actions: list[Any]) -> str:
 
 
 def _after(verb: str, sql: str) -> Iterator[Token]:
-    """Yield the tokens that follow the statement's verb."""
     rest, depth = tokens(sql), 0
     for token in rest:
         depth += {"(": 1, ")": -1}.get(token.text, 0)

@@ -9,7 +9,7 @@ import inspect
 import re
 import traceback
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from django.db import IntegrityError, OperationalError
@@ -41,6 +41,7 @@ class InPlace:
     def __init__(self, editor: Any) -> None:
         self._editor = editor
         self._quote = editor.quote_name
+        self._type = editor.column_type
 
     def add_field(self, model: Any, field: Any) -> bool:
         """Add a column that has a default or is NOT NULL."""
@@ -116,7 +117,6 @@ class InPlace:
         return True
 
     def add_constraint(self, model: Any, constraint: Any) -> bool:
-        """Add a check constraint."""
         if not self._may_change_check(model, constraint, exists=False):
             return False
         words = {token.text.lower() for token in tokens(str(constraint.constraint_sql(model, self._editor)))}
@@ -127,7 +127,6 @@ class InPlace:
         return True
 
     def remove_constraint(self, model: Any, constraint: Any) -> bool:
-        """Remove a check constraint."""
         if not self._may_change_check(model, constraint, exists=True):
             return False
         self._editor.execute(constraint.remove_sql(model, self._editor), None)
@@ -145,10 +144,7 @@ class InPlace:
     def _fill(self, model: Any, field: Any, value: str) -> None:
         """Replace the column's NULLs, which can break no foreign key except the column's own."""
         table, column, written = self._quote(model._meta.db_table), self._quote(field.column), self._editor.written
-        scope: AbstractContextManager[None] = (
-            written.ignoring() if written and not field.remote_field else nullcontext()
-        )
-        with scope:
+        with written.ignoring() if written and not field.remote_field else nullcontext():
             self._editor.execute(f"UPDATE {table} SET {column} = {value} WHERE {column} IS NULL", None)
 
     def _column(self, model: Any, field: Any) -> str:
@@ -181,9 +177,6 @@ class InPlace:
         suffix = field.db_type_suffix(self._editor.connection)
         return field.column, kind, suffix, field.primary_key, field.unique, self._column(model, field)
 
-    def _type(self, field: Any) -> Any:
-        return self._editor.column_type(field)
-
     def _indexes(self, model: Any, field: Any) -> dict[str, Any]:
         return {_index_name(each): each for each in self._editor._field_indexes_sql(model, field)}
 
@@ -198,7 +191,7 @@ class InPlace:
 
     def _is_large(self, model: Any) -> bool:
         query = f"SELECT 1 FROM {self._quote(model._meta.db_table)} LIMIT 1 OFFSET {FILLED_ROWS}"
-        return bool(self._objects(model, "table", "name") and self._editor.look_up(query))
+        return bool(self._names(model, "table") and self._editor.look_up(query))
 
     def _has_stored_default(self, model: Any, field: Any) -> bool:
         query = "SELECT 1 FROM pragma_table_info(?) WHERE name = ? AND dflt_value NOT NULL"
@@ -246,7 +239,7 @@ class InPlace:
         """
         editor, meta = self._editor, model._meta
         editor.run_deferred_sql()  # as a rebuild does
-        if any(not name.startswith(DERIVED) for (name,) in self._objects(model, "trigger", "name")):
+        if any(not name.startswith(DERIVED) for name in self._names(model, "trigger")):
             return False
         if editor.collect_sql:
             return True  # for sqlmigrate, the table may be in any state
@@ -266,15 +259,14 @@ class InPlace:
             declared |= {index.name for index in meta.indexes}
             for names in meta.unique_together:
                 declared.add(_index_name(editor._create_unique_sql(model, [meta.get_field(name) for name in names])))
-        present = {name for (name,) in self._objects(model, "index", "name") if not name.startswith(COMPANION)}
+        present = {name for name in self._names(model, "index") if not name.startswith(COMPANION)}
         for column in others:
             present -= {name for (name,) in editor.look_up(_INDEXES_OF, meta.db_table, column)} - declared
         return declared <= present <= declared | {constraint.name for constraint in meta.constraints}
 
-    def _objects(self, model: Any, kind: str, column: str) -> list[Any]:
-        query = f"SELECT {column} FROM sqlite_schema WHERE type = ? AND tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
-        rows: list[Any] = self._editor.look_up(query, kind, model._meta.db_table)
-        return rows
+    def _names(self, model: Any, kind: str) -> list[str]:
+        query = "SELECT name FROM sqlite_schema WHERE type = ? AND tbl_name = ? COLLATE NOCASE AND sql NOT NULL"
+        return [name for (name,) in self._editor.look_up(query, kind, model._meta.db_table)]
 
 
 def _may_leave_default(field: Any) -> bool:

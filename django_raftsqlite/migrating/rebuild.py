@@ -62,7 +62,6 @@ class Rebuild:
         self._added: list[Clause] = []
 
     def run(self) -> None:
-        """Rebuild the table."""
         editor = self.editor
         leaving = [self.deleted] if self.deleted else [old for old, _ in self.altered]
         coming = [new for _, new in self.altered] + ([self.created] if self.created else [])

@@ -23,5 +23,4 @@ def warn(text: str) -> None:
 
 
 def warn_of_drop(kind: str, name: str, table: str, reason: str) -> None:
-    """Announce that a part of a table is gone."""
     warn(f"Dropped the {kind} {name} of {table}, {reason}. If you need it, add it in a later migration.")

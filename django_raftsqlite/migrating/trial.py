@@ -165,8 +165,6 @@ class Outcome:
 
 @dataclass
 class Trial:
-    """The outcome for each database."""
-
     outcomes: list[Outcome]
 
     @property
@@ -175,7 +173,6 @@ class Trial:
         return all(outcome.passed for outcome in self.outcomes)
 
     def lines(self) -> list[str]:
-        """Return the report."""
         return [line for outcome in self.outcomes for line in outcome.lines()]
 
 

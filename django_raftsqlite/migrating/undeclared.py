@@ -237,7 +237,6 @@ def _as_kept(clauses: Sequence[Clause]) -> list[Clause]:
 
 
 def _has_values(editor: Any, table: str, column: str) -> bool:
-    """Return whether a column holds anything but NULL."""
     return bool(editor.look_up(f"SELECT 1 FROM {quoted(table)} WHERE {quoted(column)} NOT NULL LIMIT 1"))
 
 

@@ -30,7 +30,6 @@ class Rule(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name in lower case, or "" if it has none."""
         return folded(self.source.name or "")
 
     def does_the_work_of(self, other: Rule) -> bool:
