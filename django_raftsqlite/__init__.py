@@ -74,14 +74,7 @@ __all__ = [
 ]
 
 _HOME = {
-    "CommitOutcomeUnknown": "errors",
-    "HostLost": "errors",
-    "LeaseTimeout": "errors",
-    "LockLost": "errors",
-    "LockTimeout": "errors",
-    "TransactionConflict": "errors",
-    "Unavailable": "errors",
-    "WriteAborted": "errors",
+    **{name: "errors" for name in __all__ if name[0].isupper()},
     "concurrent": "transactions",
     "node_status": "status",
     "reads": "consistency",
@@ -92,11 +85,9 @@ _HOME = {
 
 def _import_name(name: str) -> Any:
     # Imported on first use: the layers below live in this package too, and must not import Django.
-    try:
-        home = _HOME[name]
-    except KeyError:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}") from None
-    value = getattr(import_module(f".{home}", __name__), name)
+    if name not in _HOME:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    value = getattr(import_module(f".{_HOME[name]}", __name__), name)
     globals()[name] = value
     return value
 

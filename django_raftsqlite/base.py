@@ -317,17 +317,12 @@ def _kept_qmark(query: str) -> str:
     return FORMAT_QMARK_REGEX.sub("?", query).replace("%%", "%")
 
 
-def _named(query: str, names: Iterable[str]) -> str:
-    """Convert the "pyformat" style to "named"."""
-    return query % {name: f":{name}" for name in names}
-
-
 def driver_style(query: str, params: Any = None) -> tuple[str, Any]:
     """Return a query and its parameters in the driver's style; see :class:`CursorWrapper`."""
     if params is None:
         return query, ()
     named = type(params) is not tuple and isinstance(params, Mapping)  # the ORM's tuples are spared the slow check
-    return (_named(query, params) if named else _qmark(query)), params
+    return (query % {name: f":{name}" for name in params} if named else _qmark(query)), params
 
 
 class CursorWrapper(dbapi.Cursor):
@@ -345,11 +340,8 @@ class CursorWrapper(dbapi.Cursor):
         # A generator may be given: the first parameters are looked at and put back.
         remaining = (check_statement(self.connection, query, params) for params in param_list)
         first = next(remaining, None)
-        if first is None:
-            super().executemany(_qmark(query), ())
-            return self
-        convert: Callable[[str], str] = partial(_named, names=list(first)) if isinstance(first, Mapping) else _qmark
-        super().executemany(convert(query), chain((first,), remaining))
+        converted, _ = driver_style(query, () if first is None else first)
+        super().executemany(converted, () if first is None else chain((first,), remaining))
         return self
 
 

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -88,12 +88,8 @@ def execute(
         with connection.wrap_database_errors:
             try:
                 sender = _gateway(connection).batches
-                answers = sender.execute(
-                    [driver_style(*each) for each in asked],
-                    atomic=atomic,
-                    timeout=timeout,
-                    fences=fences_of(connection),
-                )
+                converted = [driver_style(*each) for each in asked]
+                answers = sender.execute(converted, atomic=atomic, timeout=timeout, fences=fences_of(connection))
             except BaseException as error:
                 if isinstance(error, driver.CommitOutcomeUnknown) or not isinstance(error, driver.Error):
                     usage.committed()
@@ -124,25 +120,7 @@ def send(
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """
-    _send(statements, atomic=atomic, using=using, timeout=timeout, failed=failed, paced=True)
-
-
-def _send(
-    statements: Sequence[Statement],
-    *,
-    atomic: bool,
-    using: str,
-    timeout: float | None,
-    failed: Failed | None,
-    paced: bool,
-) -> None:
-    """Do what :func:`send` does. Unless the call is ``paced``, a full queue drops the statements at once."""
-    connection = connections[using]
-    sent = _Sent(using, _asked(connection, statements), atomic, timeout, failed, fences_of(connection), paced)
-    if in_own_transaction(connection):
-        transaction.on_commit(sent.deliver, using=using, robust=True)
-    else:
-        sent.deliver()
+    _Sent(using, atomic, timeout, failed, paced=True).send(statements)
 
 
 @async_unsafe
@@ -181,17 +159,25 @@ def _refuse_within_a_transaction(connection: Any, name: str) -> None:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass
 class _Sent:
-    """The arguments of one call of :func:`send`."""
+    """One call of :func:`send`. Unless it is ``paced``, a full queue drops the statements at once."""
 
     using: str
-    asked: list[tuple[str, Any]]
     atomic: bool
     timeout: float | None
     failed: Failed | None
-    fences: tuple[Fence, ...]
     paced: bool
+    asked: list[tuple[str, Any]] = field(init=False)
+    fences: tuple[Fence, ...] = field(init=False)
+
+    def send(self, statements: Sequence[Statement]) -> None:
+        connection = connections[self.using]
+        self.asked, self.fences = _asked(connection, statements), fences_of(connection)
+        if in_own_transaction(connection):
+            transaction.on_commit(self.deliver, using=self.using, robust=True)
+        else:
+            self.deliver()
 
     def deliver(self) -> None:
         """Queue the batch now. Cluster errors are reported, not raised."""
@@ -216,7 +202,6 @@ class _Sent:
         self._tell(answers.result() if error is None else [error], node)
 
     def _tell(self, answers: Iterable[Answer | BaseException], node: Gateway | None = None) -> None:
-        """Count, log and report the errors among the answers."""
         for answer in answers:
             if not isinstance(answer, Exception):
                 continue

@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -218,14 +219,8 @@ def _copy(source: Path, target: Path) -> None:
     POSIX locks of this process (https://www.sqlite.org/howtocorrupt.html, section 2.2).
     """
     reader = UnhookedConnection(str(source), flags=apsw.SQLITE_OPEN_READONLY)
-    try:
-        writer = UnhookedConnection(str(target))
-        try:
-            with writer.backup("main", reader, "main") as backup:
-                backup.step()
-            # The copy's log starts empty, so that it may not claim to have applied anything.
-            drop_internal_tables(writer)
-        finally:
-            writer.close()
-    finally:
-        reader.close()
+    with closing(reader), closing(UnhookedConnection(str(target))) as writer:
+        with writer.backup("main", reader, "main") as backup:
+            backup.step()
+        # The copy's log starts empty, so that it may not claim to have applied anything.
+        drop_internal_tables(writer)

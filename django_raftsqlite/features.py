@@ -43,33 +43,29 @@ class DatabaseFeatures(SQLiteDatabaseFeatures):
         skips = dict(super().django_test_skips)
         # Added by Django when the standard library's SQLite is older than 3.47.
         skips.pop("SQLite does not parse escaped double quotes in the JSON path notation", None)
-        skips.update(
-            {
-                "The texts of errors in the settings are this backend's own": {
-                    "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
-                },
-                "The test expects the display name of Django's own backend": {
-                    "backends.sqlite.tests.Tests.test_check_database_version_supported",
-                },
-                "The clause is a comment for the driver, not FOR UPDATE": {
-                    "select_for_update.tests.SelectForUpdateTests.test_for_update_after_from",
-                },
-                "That there are JSON fields is known, and not tried out with a query that may fail": {
-                    "backends.sqlite.test_features.FeaturesTests.test_supports_json_field_operational_error",
-                },
-                "The test patches the shell of Django's own backend": {
-                    "dbshell.test_sqlite.SqliteDbshellCommandTestCase."
-                    "test_non_zero_exit_status_when_path_to_db_is_path",
-                },
-                "The shell runs in this process, so no program can be missing": {
-                    "dbshell.tests.DbshellCommandTestCase.test_command_missing",
-                },
-                "A test database is a file, copied the same way however a worker was started": {
-                    "backends.sqlite.test_creation.TestDbSignatureTests."
-                    "test_get_test_db_clone_settings_not_supported",
-                },
-            }
-        )
+        skips |= {
+            "The texts of errors in the settings are this backend's own": {
+                "backends.sqlite.tests.TestTransactionMode.test_invalid_transaction_mode",
+            },
+            "The test expects the display name of Django's own backend": {
+                "backends.sqlite.tests.Tests.test_check_database_version_supported",
+            },
+            "The clause is a comment for the driver, not FOR UPDATE": {
+                "select_for_update.tests.SelectForUpdateTests.test_for_update_after_from",
+            },
+            "That there are JSON fields is known, and not tried out with a query that may fail": {
+                "backends.sqlite.test_features.FeaturesTests.test_supports_json_field_operational_error",
+            },
+            "The test patches the shell of Django's own backend": {
+                "dbshell.test_sqlite.SqliteDbshellCommandTestCase.test_non_zero_exit_status_when_path_to_db_is_path",
+            },
+            "The shell runs in this process, so no program can be missing": {
+                "dbshell.tests.DbshellCommandTestCase.test_command_missing",
+            },
+            "A test database is a file, copied the same way however a worker was started": {
+                "backends.sqlite.test_creation.TestDbSignatureTests.test_get_test_db_clone_settings_not_supported",
+            },
+        }
         if not self.connection.get_connection_params()["configuration"].read_committed:
             skips["The test needs row locks or the isolation level READ COMMITTED"] = {
                 "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",

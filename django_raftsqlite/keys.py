@@ -304,7 +304,6 @@ def from_json(data: bytes) -> dict[str, Any]:
 
 
 def _parts(items: Iterable[T]) -> Iterator[list[T]]:
-    """Yield the items in lists of at most AT_ONCE."""
     left = iter(items)
     while part := [*islice(left, AT_ONCE)]:
         yield part

@@ -82,4 +82,4 @@ def _send(model: type[Model], sql: str, parameters: Any, using: str) -> None:
         logger.error("later: a write of %s failed with %s", model._meta.label, code)
         send_later_failed(using, model, code)
 
-    batches._send([(sql, tuple(parameters))], atomic=True, using=using, timeout=None, failed=failed, paced=False)
+    batches._Sent(using, atomic=True, timeout=None, failed=failed, paced=False).send([(sql, tuple(parameters))])

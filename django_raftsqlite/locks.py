@@ -10,7 +10,6 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
@@ -139,9 +138,7 @@ class lock:
     def __enter__(self) -> Held:
         return self._hold(take_kept(connections[self.using], self.name) or self._take(self._check_transaction()))
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self._release(connections[self.using])
 
     async def __aenter__(self) -> Held:
@@ -160,9 +157,7 @@ class lock:
         self._connection = enclosing
         return held
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         try:
             releasing = _in_own_thread(lambda: self._release(self._connection))
         except RuntimeError:  # Without a thread, the event loop has to wait, or the lock would be renewed forever.

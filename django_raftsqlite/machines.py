@@ -50,8 +50,9 @@ def change_machine(
         return address if alias == first or not address else follower_address(alias, address)
 
     if verb == "remove":
+        members = {alias: [member["address"] for member in statuses[alias]["members"]] for alias in order}
         # The first cluster comes last: a machine that leaves it stops hosting all its nodes.
-        order = [alias for alias in reversed(order) if _has(statuses[alias], address_in(alias))] or [first]
+        order = [alias for alias in reversed(order) if address_in(alias) in members[alias]] or [first]
     for alias in order:
         if (obstacle := _obstacle(statuses[alias], verb, address_in(alias))) is not None:
             raise OperationalError(f"nothing was changed, because {alias} {obstacle}")
@@ -59,11 +60,8 @@ def change_machine(
         try:
             done = nodes[alias].change_members(verb, address_in(alias), learner=learner, timeout=timeout)
         except OperationalError as error:
-            rest = (
-                f". The change was made in {', '.join(order[:number])}: run the command again to finish"
-                if number
-                else ""
-            )
+            changed = ", ".join(order[:number])
+            rest = f". The change was made in {changed}: run the command again to finish" if number else ""
             raise OperationalError(f"{alias}: {error}{rest}") from error
         yield f"{alias}: {done}"
         # The followers go to the machine that the first cluster has chosen.
@@ -78,10 +76,6 @@ def _wait_for_leaders(nodes: Mapping[str, Backend], timeout: float) -> dict[str,
         if monotonic() >= deadline or all(map(has_leader, filter(has_begun, statuses.values()))):
             return statuses
         time.sleep(POLL)
-
-
-def _has(status: NodeStatus, address: str) -> bool:
-    return any(member["address"] == address for member in status["members"])
 
 
 def _obstacle(status: NodeStatus, verb: str, address: str) -> str | None:

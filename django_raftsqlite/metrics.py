@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from itertools import accumulate
+from typing import Any, Literal
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error
@@ -81,6 +83,10 @@ def _gauge(name: str, text: str, read: Callable[[NodeStatus], float | None]) -> 
 
 def _member_gauge(name: str, text: str, read: Callable[[MemberStatus], float | None]) -> Figure:
     return Figure(GaugeMetricFamily, name, text, lambda sample: sample.members(read), ("member",))
+
+
+def _catch_up_gauge(name: str, text: str, key: Literal["size", "bytes", "seconds"]) -> Figure:
+    return _member_gauge(name, text, lambda member: told[key] if (told := member.get("catching_up")) else None)
 
 
 def _status_counter(name: str, text: str, read: Callable[[NodeStatus], int]) -> Figure:
@@ -166,20 +172,16 @@ FIGURES: tuple[Figure, ...] = (
         "Committed log entries that the member has not applied yet, as far as this node knows.",
         lambda m: m["lag"],
     ),
-    _member_gauge(
+    _catch_up_gauge(
         "member_copy_bytes",
         "Size of the copy of the database that the member is receiving; missing if there is none.",
-        lambda m: told["size"] if (told := m.get("catching_up")) else None,
+        "size",
     ),
-    _member_gauge(
-        "member_copy_received_bytes",
-        "How much of that copy the member has.",
-        lambda m: told["bytes"] if (told := m.get("catching_up")) else None,
-    ),
-    _member_gauge(
+    _catch_up_gauge("member_copy_received_bytes", "How much of that copy the member has.", "bytes"),
+    _catch_up_gauge(
         "member_catch_up_seconds",
         "How long the member still needs for its copy, or for the log; missing if unknown.",
-        lambda m: told["seconds"] if (told := m.get("catching_up")) else None,
+        "seconds",
     ),
     _member_gauge(
         "member_round_trip_seconds",
@@ -367,13 +369,10 @@ class Collector(BaseCollector):
         seen: dict[str, Sample] = {}
         up = GaugeMetricFamily(UP, UP_HELP, labels=["alias"])
         for alias in aliases():
-            try:
+            with suppress(Error, ImproperlyConfigured):
                 status = node_status(alias)
                 seen[alias] = Sample(status, node_figures(alias), read_followers(alias, status))
-            except (Error, ImproperlyConfigured):
-                up.add_metric([alias], 0)
-            else:
-                up.add_metric([alias], 1)
+            up.add_metric([alias], int(alias in seen))
         yield up
         for figure in FIGURES:
             kind: Any = figure.kind
@@ -393,10 +392,7 @@ def _add(family: Any, labels: list[str], value: Any) -> None:
     if not isinstance(family, HistogramMetricFamily):
         family.add_metric(labels, value)
         return
-    total, buckets = 0, []
-    for bound, count in zip([*value["bounds"], "+Inf"], value["counts"], strict=True):
-        total += count
-        buckets.append((str(bound), total))
+    buckets = list(zip([*map(str, value["bounds"]), "+Inf"], accumulate(value["counts"]), strict=True))
     family.add_metric(labels, buckets, value["sum"])
 
 

@@ -219,10 +219,9 @@ def _chunks(session: UserSession, content: Iterable[bytes]) -> Iterator[bytes]:
     iterator = iter(content)
     while True:
         with session:
-            try:
-                chunk = next(iterator)
-            except StopIteration:
-                return
+            chunk = next(iterator, None)
+        if chunk is None:
+            return
         yield chunk
 
 
@@ -230,8 +229,7 @@ async def _chunks_async(session: UserSession, content: AsyncIterator[bytes]) -> 
     iterator = aiter(content)
     while True:
         with session:
-            try:
-                chunk = await anext(iterator)
-            except StopAsyncIteration:
-                return
+            chunk = await anext(iterator, None)
+        if chunk is None:
+            return
         yield chunk

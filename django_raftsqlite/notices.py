@@ -291,7 +291,6 @@ class _Subscription:
         return True
 
     async def wait_async(self) -> None:
-        """Wait to be woken, in a task."""
         event = asyncio.Event()
         self._wake_task = partial(asyncio.get_running_loop().call_soon_threadsafe, event.set)
         while not self._woken.is_set():

@@ -58,9 +58,9 @@ def check_settings(
     They look only at settings and files, and open no node.
     """
     found: Messages = []
-    for alias, settings_dict in _ours().items():
+    for alias in aliases():
         if alias not in (databases or ()):
-            found += check_alias(alias, settings_dict)
+            found += check_alias(alias, connections.settings[alias])
     configurations = _configurations()
     found += settings_checks.of_all(configurations)
     found += library_checks.of_project(configurations)
@@ -107,9 +107,7 @@ def check_group(alias: str, settings_dict: dict[str, Any]) -> Messages:
     """Return the warnings about one alias's running node, or none if no process hosts it."""
     configuration = _configured(alias, settings_dict)
     status = None if configuration is None else node_checks.status_of(configuration.node)
-    if configuration is None or status is None:
-        return []
-    return list(node_checks.of_group(alias, status))
+    return [] if status is None else list(node_checks.of_group(alias, status))
 
 
 def _is_readable(configuration: Configuration) -> bool:
@@ -118,13 +116,9 @@ def _is_readable(configuration: Configuration) -> bool:
     return node.name.exists() and (node_checks.status_of(node) is not None or is_alone(node))
 
 
-def _ours() -> dict[str, dict[str, Any]]:
-    return {alias: connections.settings[alias] for alias in aliases()}
-
-
 def _configurations() -> dict[str, Configuration]:
     """Return the configurations of the aliases whose settings are valid."""
-    found = {alias: _configured(alias, each) for alias, each in _ours().items()}
+    found = {alias: _configured(alias, connections.settings[alias]) for alias in aliases()}
     return {alias: each for alias, each in found.items() if each is not None}
 
 

@@ -154,14 +154,14 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         yield Finding(f"An upgrade of django-raftsqlite is unfinished: {upgrade}")
     if (snapshots := status.get("snapshots")) and snapshots.get("problem"):
         yield Finding(str(snapshots["problem"]))
-    yield from _of_certificate(status, now)
-    yield from _of_archive(status.get("archive"), status.get("last_backup"))
+    if certificate := status.get("certificate"):
+        yield from _of_certificate(certificate["problem"], certificate["expires"], now)
     if archive := status.get("archive"):
+        yield from _of_archive(archive, status.get("last_backup"))
         yield from _of_storage(archive, status["leader"])
         yield from _of_keys(archive.get("keys") or {})
         yield from _of_drills(archive.get("drills") or {}, now)
-    applying = status.get("applying")
-    if applying:
+    if applying := status.get("applying"):
         what = applying["statement"] or "a transaction"
         yield Finding(
             f"One long statement has been running for {seconds(applying['seconds'])}, and writes wait: {what}"
@@ -178,13 +178,9 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         yield from _of_backup(status.get("last_backup"), now)
 
 
-def _of_certificate(status: NodeStatus, now: float) -> Iterator[Finding]:
-    certificate = status.get("certificate")
-    if certificate is None:
-        return
-    if certificate["problem"]:
-        yield Finding(f"The certificate files have changed, but the old ones stay in use: {certificate['problem']}")
-    expires = certificate["expires"]
+def _of_certificate(problem: str | None, expires: float | None, now: float) -> Iterator[Finding]:
+    if problem:
+        yield Finding(f"The certificate files have changed, but the old ones stay in use: {problem}")
     if expires is not None and expires < now:
         yield Finding("This node's certificate has expired: it cannot open new connections to members.", grave=True)
     elif expires is not None and expires < now + SOON.total_seconds():
@@ -219,9 +215,7 @@ def _of_this_node(status: NodeStatus) -> Iterator[Finding]:
         yield Finding("This node has not caught up with its cluster yet.")
 
 
-def _of_archive(archive: ArchiveStatus | None, backup: BackupStatus | None) -> Iterator[Finding]:
-    if archive is None:
-        return
+def _of_archive(archive: ArchiveStatus, backup: BackupStatus | None) -> Iterator[Finding]:
     for problem in (archive["problem"], left_archive(archive, backup)):
         if problem:
             yield Finding(f"{str(problem)[:1].upper()}{str(problem)[1:]}")
@@ -274,12 +268,12 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
     away = [member["address"] for member in members if not member["reachable"]]
     if away:
         left = (len(voters) - 1) // 2 - sum(not member["reachable"] for member in voters)
-        none_left = (
-            " If one more voter fails, nothing can be written."
-            if left == 0
-            else " No majority is left: start the members that are down, or repair the network."
-        )
-        rest = "" if left > 0 or len(voters) == 1 else none_left
+        if left > 0 or len(voters) == 1:
+            rest = ""
+        elif left == 0:
+            rest = " If one more voter fails, nothing can be written."
+        else:
+            rest = " No majority is left: start the members that are down, or repair the network."
         yield Finding(f"Unreachable: {', '.join(away)}.{rest}", grave=left < 0)
     if status.get("waiting_to_join"):
         yield Finding("This node is waiting to be admitted to its cluster.")

@@ -91,9 +91,8 @@ def metrics(_request: HttpRequest) -> HttpResponse:
 def _aliases(request: HttpRequest) -> list[str]:
     known = aliases()
     asked = request.GET.getlist("database") or known
-    for alias in asked:
-        if alias not in known:
-            raise BadQuery("no such database")
+    if not set(asked) <= set(known):
+        raise BadQuery("no such database")
     return asked
 
 
