@@ -15,7 +15,7 @@ import apsw
 from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, StepsAside, Urgency, WriteSession
-from ..node.lock_messages import ANY_TABLE, Action, Owner, Reply
+from ..node.messages.locks import ANY_TABLE, Action, Owner, Reply
 from ..node.start.greenlets import who_replaced_threads
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError

@@ -26,7 +26,7 @@ from ..exceptions import (
     TransactionConflict,
 )
 from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node
-from ..node.lock_messages import Access
+from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError

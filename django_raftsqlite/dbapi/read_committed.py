@@ -26,7 +26,7 @@ from ..node.api import (
     Urgency,
     WriteSession,
 )
-from ..node.lock_messages import MAX_LOCKS
+from ..node.messages.locks import MAX_LOCKS
 from ..sqlite.entry import Footprint, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import LOCKED

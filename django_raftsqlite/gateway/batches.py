@@ -34,7 +34,7 @@ from ..exceptions import (
     WriteAborted,
 )
 from ..node.api import LeaseLost, NeedsTrial, Node
-from ..node.lock_messages import Access
+from ..node.messages.locks import Access
 from ..node.registry import open_node
 from ..sqlite.entry import Column, Fence, Result, Statement
 from ..sqlite.errors import StatementError

@@ -40,17 +40,17 @@ A serializable transaction instead queues for the write lease (cluster/lease), a
 
 To add an operation to the node, declare the method in ``api`` (Backend), implement it in ``calls``, and have
 ``attach/client`` send it to a verb in the table of ``attach/server``. To add a part with periodic work or with
-messages of its own, create the part in ``host``, and enter it in the list of ``HostedNode._parts``.
+messages of its own, create the part in ``host``, and enter it in ``HostedNode._parts_in_order``.
 
 The parts follow in import order: a part may import only from its own list item and from earlier ones.
 
+- ``status_types``: the keys and types of a node's status.
+- ``messages/``: all messages between members.
 - ``api``: the configuration, and the protocols that the layers above and these folders use.
   ``events``: the events that a node delivers to the application.
-  ``lock_messages``: the messages to and from the lock manager.
-  ``messages``: the messages between members, and ``Host``, through which a node's parts call the node.
+  ``interfaces``: ``Part``, through which the node calls its parts, and ``Host``, through which they call it.
   ``protocol``: the protocol versions, and how the cluster agrees on one.
   ``requests``: write requests, and the table of pending ones.
-  ``status_types``: the keys and types of a node's status.
   ``threads``: helpers for waiting across threads, and for background work.
 - ``telemetry/``: a node's counters, measurements and clocks.
 - ``integrity/``: checks that the database file holds the content that the cluster committed.

@@ -21,7 +21,7 @@ from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
 from ..sqlite.trial.views import ViewPool
 from .events import Observer
-from .lock_messages import ANY_TABLE, Access, LockAnswer, LockCall, Owner
+from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .requests import Request
 from .status_types import NodeStatus
 

@@ -40,10 +40,10 @@ from .cluster.transactions import ROLLED_BACK, EndRequest, EndRequests, Transact
 from .errors import locked, of_refusal, stuck, unavailable, unknown
 from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
-from .lock_messages import LockAnswer, LockCall, Owner, Reply
+from .interfaces import Outcomes
 from .log.compaction import Truncation
 from .log.retention import Upkeep
-from .messages import Outcomes
+from .messages.locks import LockAnswer, LockCall, Owner, Reply
 from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
 from .reads.visibility import STALL_SECONDS, Visibility

@@ -16,6 +16,7 @@ from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import Item, ItemKind, without_seen
 from ..sqlite.file.database_file import DatabaseFile
 from ..sqlite.replay.parts import PART_BYTES, decode_part, decode_parted
+from .interfaces import Part, Tick
 
 if TYPE_CHECKING:
     from .apply.applier import Applier
@@ -99,7 +100,7 @@ class Budget(NamedTuple):
         return max(self.spare + self.reusable, 0) if self.margin >= 0 else 0
 
 
-class DiskSpace:
+class DiskSpace(Part):
     """The part of a node that tracks the members' disk space, so that the leader can refuse writes that do not fit.
 
     The object also measures this node's disk, and limits the sizes of the WAL and the Raft log to suit the free
@@ -146,7 +147,7 @@ class DiskSpace:
         self._entry = index
         self._total += size
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Start a measurement of the disk if one is due, and estimate each member's space from its report."""
         now = monotonic()
         reports = self._reports()

@@ -32,7 +32,7 @@ from .api import Backend, BackendSession, Conflict, NodeConfig
 from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left
 from .errors import raise_unless_done, unknown
 from .fences import VARIABLE, from_environment
-from .lock_messages import ANY_TABLE, Access
+from .messages.locks import ANY_TABLE, Access
 from .requests import Encoded, OriginClosed, Request
 from .telemetry import tracing
 

@@ -6,12 +6,12 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from ..common.clock import monotonic
 from ..common.protocols import VERIFY_SINCE
@@ -27,7 +27,6 @@ from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
-from ..sqlite.replay.wellformed import check_item
 from ..sqlite.trial.scratch import Scratch
 from .api import NodeConfig
 from .apply.applier import Applier
@@ -41,36 +40,29 @@ from .cluster.groupcommit import GroupCommit
 from .cluster.health import Health
 from .cluster.leader_client import LeaderClient, PendingItem
 from .cluster.lease import LeaseQueue, Turn
-from .cluster.member_changes import PREFIX as MEMBERS
 from .cluster.member_changes import MemberChangeSender
 from .cluster.member_lookup import MemberLookup
-from .cluster.member_reports import REPORT, MemberReports
+from .cluster.member_reports import MemberReports
 from .cluster.overdue_locks import OverdueLocks
 from .cluster.preference import Preference, promotable
 from .cluster.read_lease import ReadLeaseClient
-from .cluster.receipts import PREFIX as RECEIPTS
 from .cluster.receipts import Receipts
-from .cluster.transactions import PREFIX as TRANSACTIONS
 from .cluster.transactions import EndRequests, Transactions
 from .disk_space import DiskSpace
 from .events import Events
-from .integrity.divergence import PREFIX as DIVERGENCE
 from .integrity.divergence import Divergence
 from .integrity.note import FileNote
 from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupComparison
 from .integrity.suspect import FileHealth
-from .integrity.verification import PREFIX as VERIFIED
 from .integrity.verification import Verification
-from .lock_messages import MAX_LOCKS, Wait
+from .interfaces import Part, Tick
 from .log.archive import Archiver
-from .log.archive_fetch import PREFIX as MISSING
 from .log.archive_fetch import EntryFetcher
-from .log.retention import PREFIX as SNAPSHOTS
 from .log.retention import Upkeep
-from .messages import MemberReport, Message
+from .messages.locks import MAX_LOCKS, Wait
+from .messages.members import TYPES, MemberReport
 from .protocol import Protocol
 from .reads.pacing import CommitPacing
-from .reads.visibility import PREFIX as VISIBLE
 from .reads.visibility import Visibility
 from .rows.hints import HintFile
 from .serving import Serving
@@ -116,25 +108,20 @@ STOP_TIMEOUT_SECONDS = 5.0
 OBSERVER_TIMEOUT_SECONDS = 2.0
 
 
-class _Tick(NamedTuple):
-    """The state at the start of a tick: this member's view of the cluster, and the other members' recent reports."""
+class _Periodic(Part):
+    """Periodic work of the node itself, which involves several parts."""
 
-    view: RaftView
-    reports: Mapping[str, MemberReport]
+    def __init__(self, work: Callable[[Tick], object]) -> None:
+        self._work = work
 
-
-class _Part(NamedTuple):
-    """One component's work on the loop thread: a periodic ``tick``, and handling messages of type ``prefix*``."""
-
-    tick: Callable[[_Tick], object] | None = None
-    prefix: str = ""
-    on_message: Callable[[str, Message], object] | None = None
+    def tick(self, tick: Tick) -> None:
+        self._work(tick)
 
 
 class HostedNode(Calls):
     """A node that runs in this process. Implements :class:`~django_raftsqlite.node.api.Backend`.
 
-    The object creates the node's parts, and serves as their :class:`~.messages.Host` and as the driver's
+    The object creates the node's parts, and serves as their :class:`~.interfaces.Host` and as the driver's
     :class:`~django_raftsqlite.raft.delivery.Listener`. Those two protocols document the callbacks.
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
@@ -314,61 +301,25 @@ class HostedNode(Calls):
             preference=self._preference,
             host=self,
         )
-        parts = self._parts()
-        self._ticks = [part.tick for part in parts if part.tick]
-        # The most specific prefix wins.
-        by_prefix = sorted(parts, key=lambda part: -len(part.prefix))
-        self._handlers = [(part.prefix, part.on_message) for part in by_prefix if part.on_message]
+        reports.on_report = self._on_report
+        self._parts = [*filter(None, self._parts_in_order())]
+        by_prefix = sorted(self._parts, key=lambda part: len(part.prefix or ""))  # the longest prefix wins
+        self._receivers = {kind: p for p in by_prefix for kind in TYPES if p.prefix and kind.startswith(p.prefix)}
         if suspect is not None:
             self._file_health.distrust(suspect, digest=self._note.digest)
         self._note.begin()
         machine.file.observe_checkpoints(self._note.written_back)
 
-    def _parts(self) -> list[_Part]:
-        """Return the components that have periodic work or receive messages, in the order in which they tick."""
-        driver, lookup, archiver = self._driver, self._member_lookup, self._archiver
-        divergence, verification = self._divergence, self._verification
-        return [
-            _Part(lambda _: self._deadline_clock.tick(busy=self._busy.anywhere() is not None)),
-            _Part(self._tick_preference),
-            _Part(lambda tick: self._protocol.tick(tick.view)),
-            _Part(lambda tick: self._aborts.tick(tick.view)),
-            _Part(lambda _: self._disk_space.tick()),
-            _Part(lambda _: self._leader_client.tick(), "", self._on_leader_client_message),
-            _Part(lambda _: self._member_reports.tick(), REPORT, self._on_report),
-            _Part(None, RECEIPTS, self._receipts.on_message),
-            _Part(lambda tick: self._serving.tick(tick.view)),
-            _Part(self._tick_reads, VISIBLE, self._visibility.on_message),
-            _Part(self._tick_telemetry),
-            _Part(lambda tick: self._delays.tick(*tick)),
-            _Part(lambda _: self._member_changes.tick(), MEMBERS, self._member_changes.on_message),
-            _Part(lambda _: self._agreement.tick()),
-            _Part(lambda tick: self._note_members(tick.view)),
-            _Part(lambda tick: self._upkeep.tick(tick.view), SNAPSHOTS, self._upkeep.on_message),
-            _Part(None if lookup is None else lambda tick: lookup.tick(tick.view)),
-            _Part(
-                None if archiver is None else lambda tick: archiver.tick(tick.view),
-                MISSING,
-                lambda peer, message: self._entry_fetcher.on_message(peer, message, driver.view),
-            ),
-            _Part(
-                lambda tick: divergence.tick(*tick, suspect=self.suspect is not None),
-                DIVERGENCE,
-                lambda peer, message: divergence.on_message(
-                    peer, message, driver.view, suspect=self.suspect is not None
-                ),
-            ),
-            _Part(
-                lambda tick: verification.tick(*tick),
-                VERIFIED,
-                lambda peer, message: verification.on_message(peer, message, driver.view),
-            ),
-            _Part(lambda tick: self._startup_comparison.tick(*tick)),
-            _Part(lambda _: self._clock_file.tick()),
-            _Part(None, TRANSACTIONS, self._end_requests.on_message),
-            _Part(self._tick_lease),
-            _Part(self._tick_expiry),
-        ]
+    def _parts_in_order(self) -> Iterator[Part | None]:
+        """Yield the parts in the order in which they tick, and None for each that is not configured."""
+        yield _Periodic(lambda _: self._deadline_clock.tick(busy=self._busy.anywhere() is not None))
+        yield _Periodic(self._tick_preference)
+        yield from (self._protocol, self._aborts, self._disk_space, self._leader_client, self._member_reports)
+        yield from (self._receipts, self._serving, self._visibility, _Periodic(self._tick_telemetry), self._delays)
+        yield from (self._member_changes, self._agreement, _Periodic(lambda tick: self._note_members(tick.view)))
+        yield from (self._upkeep, self._member_lookup, self._archiver, self._entry_fetcher)
+        yield from (self._divergence, self._verification, self._startup_comparison, self._clock_file)
+        yield from (self._end_requests, _Periodic(self._tick_lease), _Periodic(self._tick_expiry))
 
     def start(self) -> None:
         """Open the port and join the cluster. Raises OperationalError on failure."""
@@ -496,26 +447,12 @@ class HostedNode(Calls):
             self._woken = monotonic()
             self._applier.wake()
 
-    def on_message(self, peer: str, message: Message) -> None:
-        kind = message["type"]
-        for prefix, handle in self._handlers:
-            if kind.startswith(prefix):
-                handle(peer, message)
-                return
+    def on_message(self, peer: str, message: Mapping[str, Any]) -> None:
+        self._receivers[message["type"]].on_message(peer, message)
 
-    def _on_leader_client_message(self, peer: str, message: Message) -> None:
-        kind = message["type"]
-        if kind == "node.submit":
-            # An item that no node can decode must not enter the log, where it would stop all nodes permanently.
-            check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
-            if not message.get("budget", 0.0) >= 0:  # written this way to reject NaN too
-                raise ValueError("the time limit of a request must not be negative")
-        self._leader_client.on_message(peer, message)
-
-    def _on_report(self, peer: str, message: Message) -> None:
-        if is_log_time(reached := message.get("log_time")):
+    def _on_report(self, report: MemberReport) -> None:
+        if is_log_time(reached := report.get("log_time")):
             self._log_time.advance(reached)
-        report = self._member_reports.receive(peer, message)
         if paused := report.get("paused"):
             self._preference.adopt_pause(paused)
         if paused or report.get("stuck") or report.get("suspect"):
@@ -580,26 +517,23 @@ class HostedNode(Calls):
         return waits or self._upkeep.waits or has_turns
 
     def _tick(self) -> None:
-        tick = _Tick(self._driver.view, self._member_reports.recent())
-        for work in self._ticks:
-            work(tick)
+        tick = Tick(self._driver.view, self._member_reports.recent())
+        for part in self._parts:
+            part.tick(tick)
 
-    def _tick_preference(self, tick: _Tick) -> None:
+    def _tick_preference(self, tick: Tick) -> None:
         self._preference.tick(*tick, at_work=self._report.at_work() is not None)
         self._update_successors()
         self._driver.allow_promotion(promotable(tick.reports))
 
-    def _tick_reads(self, tick: _Tick) -> None:
-        self._visibility.tick()
+    def _tick_telemetry(self, tick: Tick) -> None:
         self._slow_reads.tick(tick.view.members.by_address.keys() - {self.config.address}, tick.reports)
-
-    def _tick_telemetry(self, tick: _Tick) -> None:
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
         own: MemberReport = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
-    def _tick_lease(self, tick: _Tick) -> None:
+    def _tick_lease(self, tick: Tick) -> None:
         """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
         overtime = self._lane.limit(wanted=self._lease_queue.wanted)
@@ -613,7 +547,7 @@ class HostedNode(Calls):
         elif tick.view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
             self._lease_queue.spare()
 
-    def _tick_expiry(self, tick: _Tick) -> None:
+    def _tick_expiry(self, tick: Tick) -> None:
         """On the leader, propose entries that remove expired locks, idle origins, and parts of abandoned writes."""
         now, (view, reports) = monotonic(), tick
         applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())

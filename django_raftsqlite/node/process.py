@@ -34,7 +34,7 @@ from .attach.lease_page import PageReader
 from .backends import Backends, left
 from .cluster.staleness import REFRESH_SHARE
 from .exactly_once import Origin, RequestSender
-from .lock_messages import ANY_TABLE, Access, LockAnswer, LockCall, Owner
+from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .rows.renewals import Renewals
 from .start.clock_file import host_time
 from .status_types import NodeStatus

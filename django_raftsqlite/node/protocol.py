@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
-from ..raft.config import RaftView
-from .messages import Host, MemberReport, RaftPort
+from .interfaces import Host, Part, RaftPort, Tick
+from .messages.members import MemberReport
 
 if TYPE_CHECKING:
     from .cluster.leader import Leader
     from .cluster.member_reports import MemberReports
 
 
-class Protocol:
+class Protocol(Part):
     """The component that tracks the cluster's protocol version, and raises it when all members support a newer one.
 
     No member uses a version's features (kinds of log entries, kinds of messages, fields) before a log entry has
@@ -50,8 +50,9 @@ class Protocol:
         """The version that the cluster uses. Any thread may read this property."""
         return self._host.protocol_used
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """On the leader, raise the cluster's version to the newest that all members support."""
+        view = tick.view
         if view.role != "leader" or not view.established:
             return
         wanted = self._common()

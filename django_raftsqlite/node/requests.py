@@ -6,7 +6,7 @@ import threading
 from typing import Protocol
 
 from ..sqlite.entry import Item, ItemKind, Outcome, RequestId, SeenChanges, with_seen
-from .lock_messages import ANY_TABLE
+from .messages.locks import ANY_TABLE
 from .threads import Latch
 
 Settlement = Outcome | Exception

@@ -16,7 +16,7 @@ from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
 from .integrity.start_gate import StartGate, election_seconds, is_receiving
-from .messages import Host
+from .interfaces import Host, Part, Tick
 from .telemetry.clocks import DeadlineClock
 
 NEW = (
@@ -37,7 +37,7 @@ class Outage(NamedTuple):
     quorum: bool
 
 
-class Serving:
+class Serving(Part):
     """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
     =================================  ===============================  =============================================
@@ -112,15 +112,15 @@ class Serving:
         members = view.members
         return not view.waiting and members.quorum(members.voters & {*view.connected, self._config.address})
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """Let waiting readers proceed if the node has caught up, and keep track of the time without a leader.
 
         That time restarts from zero while a leader's message is arriving over a slow link, since the leader is alive.
         """
-        if self._outage is not None and is_receiving(self._driver, view):
+        if self._outage is not None and is_receiving(self._driver, tick.view):
             self._outage = self._outage._replace(since=self._clock.now())
         self._read_gate.tick()
-        self._start_gate.tick(view)
+        self._start_gate.tick(tick.view)
 
     def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
         """Call ``listener`` with the leader's commit index once the node has applied that index after starting."""

@@ -269,7 +269,7 @@ class RaftDriver:
         self._routinely(lambda replica: replica.grants.release(peer))
         self._want_settle()
 
-    def send(self, peer: str, message: dict[str, Any]) -> bool:
+    def send(self, peer: str, message: Mapping[str, Any]) -> bool:
         """Send an application message, whose ``type`` starts with "node.". Return False if the peer has no session.
 
         Messages arrive at most once and in order. True does not guarantee delivery.

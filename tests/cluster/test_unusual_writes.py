@@ -27,7 +27,7 @@ def test_the_first_writes_of_a_new_cluster_are_applied_by_the_newest_rules(
 ) -> None:
     asked, lacking, tick = threading.Event(), Protocol.blockers, Protocol.tick
     # The leader is slow to raise the protocol: it does so only when a writer has begun to wait for it.
-    monkeypatch.setattr(Protocol, "tick", lambda self, view: asked.is_set() and tick(self, view))
+    monkeypatch.setattr(Protocol, "tick", lambda *arguments: asked.is_set() and tick(*arguments))
     with (
         cluster(tmp_path, 3, durable=False) as three,
         closing(dbapi.connect(three.configs[0], node=three.nodes[0], timeout=DEADLINE)) as connection,

@@ -21,8 +21,8 @@ from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.read_gate import ReadGate
 from django_raftsqlite.node.integrity.suspect import SuspectMarker
 from django_raftsqlite.node.integrity.verification import Verification
-from django_raftsqlite.node.lock_messages import Access
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
+from django_raftsqlite.node.messages.locks import Access
 from django_raftsqlite.node.reads.visibility import Visibility
 from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.node.rows.lock_table import LockTable
@@ -411,7 +411,7 @@ def read_at_once() -> list[Patch]:
 
 
 def contents_uncompared() -> list[Patch]:
-    return [(Verification, "tick", lambda _self, _view, _heard: None)]
+    return [(Verification, "tick", lambda _self, _tick: None)]
 
 
 def digests_uncompared() -> list[Patch]:

@@ -27,7 +27,7 @@ from django_raftsqlite.node.api import (
     StepsAside,
     Urgency,
 )
-from django_raftsqlite.node.lock_messages import ANY_TABLE, Access
+from django_raftsqlite.node.messages.locks import ANY_TABLE, Access
 from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite.entry import (
     Answer,

@@ -205,7 +205,7 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        "api events lock_messages messages protocol requests status_types threads",
+        *("status_types", "messages", "api events interfaces protocol requests threads"),
         *("telemetry", "integrity", "rows", "cluster", "apply", "log", "disk_space serving", "attach", "start"),
         *("status", "reads"),
     ],

@@ -18,7 +18,7 @@ from ...common.interruptions import raise_if_interruption
 from ...common.shortages import log_shortage
 from ...exceptions import Error, LeaseTimeout, TransactionConflict
 from ...node.api import Ended, Node, WriteSession
-from ...node.lock_messages import (
+from ...node.messages.locks import (
     EXPIRED,
     ID_LENGTH,
     MAX_LOCKS,

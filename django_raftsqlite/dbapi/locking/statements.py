@@ -8,7 +8,7 @@ from functools import lru_cache
 from itertools import compress, islice
 
 from ...exceptions import LeaseTimeout
-from ...node.lock_messages import Action, Ids
+from ...node.messages.locks import Action, Ids
 from ...sqlite.entry import Candidates, Footprint, NewIds, Result, Row, RowLock, Statement
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import PROBE, WHOLE

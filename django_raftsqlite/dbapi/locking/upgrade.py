@@ -15,7 +15,7 @@ from typing import Any
 from ...common.clock import monotonic
 from ...exceptions import CommitOutcomeUnknown, HostLost
 from ...node.api import LeaseLost, Moved, Node, WriteSession
-from ...node.lock_messages import Owner
+from ...node.messages.locks import Owner
 from ...sqlite.entry import RowClaimChange, RowLock, Statement, pack, unpack
 from ...sqlite.lock_modes import HASHED, LOCKED, WHOLE, conflicts
 from ...sqlite.replay.locks import LockAction

@@ -32,7 +32,7 @@ from ...sqlite.replay.machine import StateMachine
 from ...sqlite.replay.summary import requests_in
 from ...sqlite.tables import Archive, State
 from ..integrity.divergence import Digests
-from ..messages import Host, Outcomes
+from ..interfaces import Host, Outcomes
 from ..telemetry.figures import Figures
 from ..threads import Applied
 from .attempts import NO_POSITION, Attempts

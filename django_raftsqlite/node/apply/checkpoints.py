@@ -15,7 +15,7 @@ from ...sqlite.errors import ForeignWrite, LostWrite
 from ...sqlite.file.database_file import DatabaseFile
 from ...sqlite.text import shortened
 from ..cluster.lease import Turn
-from ..messages import Host
+from ..interfaces import Host
 from .old_readers import FAR_ABOVE
 from .speculation import ScratchLane
 

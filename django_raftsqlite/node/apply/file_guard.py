@@ -12,7 +12,7 @@ import apsw
 from ...sqlite.errors import Distrust, ForeignWrite, NodeFault
 from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.machine import StateMachine
-from ..messages import Host
+from ..interfaces import Host
 from ..threads import Stopped, call_and_wait
 from .speculation import ScratchLane
 

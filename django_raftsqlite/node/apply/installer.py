@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from ...common.shortages import is_shortage
 from ...sqlite.errors import Distrust
 from ...sqlite.replay.machine import StateMachine
-from ..messages import Host
+from ..interfaces import Host
 from ..threads import Stopped
 from .file_guard import FileGuard
 from .speculation import ScratchLane

@@ -37,7 +37,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import StatementError
 from ..api import Ended, LeaseLost, Moved
-from ..lock_messages import Access
+from ..messages.locks import Access
 from ..requests import OriginClosed, Request
 
 PROTOCOL = 14

@@ -15,7 +15,8 @@ from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
 from ...sqlite.replay.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
-from ..messages import MemberReport
+from ..interfaces import Part, Tick
+from ..messages.members import MemberReport
 from ..status_types import AbortedStatus, UndecidedStatus
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ def blocked_entry_in(report: MemberReport) -> BlockedEntry | None:
     return blocked
 
 
-class Aborts:
+class Aborts(Part):
     """This member's part in the abort protocol.
 
     Every member reports why it cannot apply an entry, and holds back an entry whose abort is proposed. The leader
@@ -141,11 +142,12 @@ class Aborts:
         if verdicts is not None and verdicts != self._applier.verdicts:
             self._applier.follow(verdicts)
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """Update what this member reports about an entry that it cannot apply.
 
         On the leader, also propose an abort that is due, or decide one that was proposed.
         """
+        view = tick.view
         self.follow_log()
         self._applier.interrupt_if_overruled()
         self._count_time()

@@ -13,8 +13,24 @@ from ...common.protocols import CLOCK_SINCE
 from ...common.timing import RECLAIM_SECONDS
 from ...raft.config import RaftView
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
-from ..lock_messages import ANY_TABLE, Access
-from ..messages import Host, Message, RaftPort
+from ..interfaces import Host, RaftPort
+from ..messages.locks import ANY_TABLE, Access
+from ..messages.members import (
+    Barrier,
+    BarrierAnswer,
+    LeaseGranted,
+    LeaseHeartbeat,
+    LeaseHeld,
+    LeaseReleased,
+    LeaseRequest,
+    LeaseWanted,
+    ReadLeaseReturned,
+    Refused,
+    Resent,
+    RowsCall,
+    RowsRenewal,
+    Submit,
+)
 from ..rows.hints import HintFile
 from ..telemetry.clocks import DeadlineClock, LogTime
 from .health import Health
@@ -297,7 +313,7 @@ class Leader:
         self._recall_lease()
 
     def _send_grant(self, lease: Lease) -> None:
-        message = {"type": "node.granted", "lease": lease.id, "index": self._raft.view.last_index}
+        message = LeaseGranted(type="node.granted", lease=lease.id, index=self._raft.view.last_index)
         if self.row_locks.manager.table.holders:
             message["has_locks"] = True
         self._raft.awaited_by(lease.source)
@@ -315,27 +331,22 @@ class Leader:
         if holder is not None:
             run = holder.run(monotonic())
             nowait = any(waiting.nowait for waiting in self.sequencer.waiting())
-            message = {"type": "node.wanted", "lease": holder.id, "run": run, "nowait": nowait}
+            message = LeaseWanted(type="node.wanted", lease=holder.id, run=run, nowait=nowait)
             self._leader_client.answer(holder.source, message | {"locks": True} if holder.urged else message)
             self._announce_holder(holder)
 
     def _announce_holder(self, holder: Lease) -> None:
         for waiting in self.sequencer.waiting():
-            self._leader_client.answer(waiting.source, {"type": "node.held", "who": holder.who})
+            self._leader_client.answer(waiting.source, LeaseHeld(type="node.held", who=holder.who))
 
     def _refuse(self, refusal: Refusal) -> None:
         if refusal.source:
             self._leader_client.answer(
                 refusal.source,
-                {
-                    "type": "node.refused",
-                    "subject": refusal.subject,
-                    "reason": refusal.reason,
-                    "text": refusal.text,
-                },
+                Refused(type="node.refused", subject=refusal.subject, reason=refusal.reason, text=refusal.text),
             )
 
-    def on_submit(self, peer: str, message: Message) -> None:
+    def on_submit(self, peer: str, message: Submit) -> None:
         """Handle a member's request to put an item into the log: queue the item, or refuse it."""
         if self.view.role != "leader" or message["term"] != self.view.term:
             # The sender resends the request on learning of the leader. A request addressed to an earlier term of this
@@ -385,7 +396,7 @@ class Leader:
         first = self._sending[1] if self._sending is not None and self._sending[0] == lease else now
         self._sending = lease, first, now
 
-    def on_lease(self, peer: str, message: Message) -> None:
+    def on_lease(self, peer: str, message: LeaseRequest) -> None:
         """Handle a member's claim on the write lease."""
         if self.view.role != "leader":
             return
@@ -404,33 +415,36 @@ class Leader:
             self._refuse(refusal)
         holder = self.sequencer.holder
         if holder is not None and holder.notified and holder.source != peer:
-            self._leader_client.answer(peer, {"type": "node.held", "who": holder.who})
+            self._leader_client.answer(peer, LeaseHeld(type="node.held", who=holder.who))
         self.dispatch()
 
-    def on_resent(self, peer: str, message: Message) -> None:
+    def on_resent(self, peer: str, message: Resent) -> None:
         """Record that a member has resent its pending requests and lease claims, which a new leader waits for."""
         if self.view.role == "leader" and message["term"] == self.view.term:
             self._awaited_members.discard(peer)
             self.row_locks.on_owners(peer, message)
             self.dispatch()
 
-    def on_row_locks(self, peer: str, message: Message) -> None:
+    def on_row_locks(self, peer: str, message: RowsCall | RowsRenewal) -> None:
         """Handle a member's request to the lock manager, or a renewal."""
         if self.view.role == "leader" and message["term"] == self.view.term:
-            (self.row_locks.on_call if "call" in message else self.row_locks.on_renewal)(peer, message)
+            if message["type"] == "node.rows_call":
+                self.row_locks.on_call(peer, message)
+            else:
+                self.row_locks.on_renewal(peer, message)
             self.dispatch()
 
-    def on_release(self, _peer: str, message: Message) -> None:
+    def on_release(self, _peer: str, message: LeaseReleased) -> None:
         """Handle a member's release of the lease, or the withdrawal of a claim."""
         self.sequencer.release(message["lease"])
         self.dispatch()
 
-    def on_defer(self, _peer: str, message: Message) -> None:
+    def on_defer(self, _peer: str, message: LeaseReleased) -> None:
         """Take the lease back from a holder that reports that it must first apply more of the log."""
         self.sequencer.defer(message["lease"])
         self.dispatch()
 
-    def on_touch(self, _peer: str, message: Message) -> None:
+    def on_touch(self, _peer: str, message: LeaseHeartbeat) -> None:
         """Handle the lease holder's heartbeat.
 
         If the holder is running a transaction, refuse the claims that asked not to wait for the lease (NOWAIT).
@@ -443,7 +457,7 @@ class Leader:
         if self.sequencer.holder is not None:
             self._announce_holder(self.sequencer.holder)
 
-    def on_barrier(self, peer: str, message: Message) -> None:
+    def on_barrier(self, peer: str, message: Barrier) -> None:
         """Answer a read barrier with the commit index once a quorum confirms this leader, or with None.
 
         The same confirmation lets the leader grant a read lease, if the barrier asks for one.
@@ -453,7 +467,7 @@ class Leader:
             self._lease_requests[peer] = number
 
         def answer(index: int | None) -> None:
-            reply = {"type": "node.barrier_ok", "number": number, "index": index}
+            reply = BarrierAnswer(type="node.barrier_ok", number=number, index=index)
             asks = index is not None and self._lease_requests.get(peer) == number
             if asks and (lease := self._raft.grant_read_lease(peer, message["raft_term"])) is not None:
                 reply["lease"] = lease
@@ -467,7 +481,7 @@ class Leader:
         else:
             self._raft.read_index(answer)
 
-    def on_read_lease_returned(self, peer: str, _message: Message) -> None:
+    def on_read_lease_returned(self, peer: str, _message: ReadLeaseReturned) -> None:
         """Handle a member's notice that it has ended its read lease, and will not accept one that it asked for."""
         self._lease_requests.pop(peer, None)
         self._raft.release_read_lease(peer)

@@ -10,13 +10,30 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
-from ..lock_messages import ANY_TABLE, Action
-from ..messages import Host, Message, RaftPort
+from ...sqlite.replay.wellformed import check_item
+from ..interfaces import Host, Part, RaftPort, Tick
+from ..messages.locks import ANY_TABLE, Action
+from ..messages.members import (
+    Barrier,
+    BarrierAnswer,
+    FromLeader,
+    LeaseGranted,
+    LeaseHeartbeat,
+    LeaseHeld,
+    LeaseReleased,
+    LeaseRequest,
+    LeaseWanted,
+    Message,
+    ReadLeaseReturned,
+    Refused,
+    Submit,
+    ToLeader,
+)
 from ..requests import PendingRequest, Requests
 from ..rows.hints import HintFile
 from ..rows.lock_client import LockClient, PendingCall
@@ -24,7 +41,7 @@ from ..telemetry.clocks import DeadlineClock, LogTime
 from ..threads import Applied, Latch
 from .health import Health, RequestRefused
 from .leader import Leader
-from .read_lease import RETURN, ReadLeaseClient
+from .read_lease import ReadLeaseClient
 from .staleness import Staleness
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -110,13 +127,15 @@ class LeaseClaim:
     deferred: int | None = None
 
 
-class LeaderClient:
+class LeaderClient(Part):
     """The sender of this node's requests, lease claims and read barriers to the leader.
 
     While this node leads, the attribute ``leader`` serves the messages of all members, including this one. Requests
     are executed exactly once. A request is resent with the same id after every change of leader or reconnection, and
     the state machine recognizes duplicate ids. Owned by the loop thread.
     """
+
+    prefix = "node."
 
     def __init__(
         self,
@@ -170,7 +189,7 @@ class LeaderClient:
             hint_file=hint_file,
         )
         self.row_locks = LockClient(self._to_leader)
-        self._handlers: dict[str, Callable[[str, Message], None]] = {
+        self._handlers: dict[str, Callable[[str, Any], None]] = {
             "node.submit": self.leader.on_submit,
             "node.lease": self.leader.on_lease,
             "node.told": self.leader.on_resent,
@@ -187,7 +206,7 @@ class LeaderClient:
             "node.rows_renewal": self.leader.on_row_locks,
             "node.rows_answer": self.row_locks.on_answer,
             "node.rows_hint": self.leader.row_locks.on_hint,
-            RETURN: self.leader.on_read_lease_returned,
+            "node.lease_returned": self.leader.on_read_lease_returned,
         }
 
     # This node's requests ---------------------------------------------------------------------------------
@@ -236,7 +255,7 @@ class LeaderClient:
     def close_origin(self, origin: bytes) -> None:
         """Ask the cluster to forget ``origin``, because its process is ending or will write under a new origin id."""
         self._take_openings(origin)
-        self._to_leader({"type": "node.submit", "id": b"", "kind": ItemKind.CLOSE_ORIGIN, "data": origin})
+        self._to_leader(Submit(type="node.submit", id=b"", kind=ItemKind.CLOSE_ORIGIN, data=origin))
 
     def claim(self, claim: bytes, who: str, *, nowait: bool) -> None:
         """Request the write lease from the leader."""
@@ -251,7 +270,7 @@ class LeaderClient:
         """Release the lease, or withdraw the claim. This is harmless if the claim no longer exists."""
         if self._claim is not None and self._claim.id == claim:
             self._end_claim()
-        if self._to_leader({"type": "node.release", "lease": claim}) and claim in self._unreleased:
+        if self._to_leader(LeaseReleased(type="node.release", lease=claim)) and claim in self._unreleased:
             self._unreleased.remove(claim)
 
     def _end_claim(self) -> None:
@@ -264,7 +283,7 @@ class LeaderClient:
         """Let other nodes use the lease until this node has applied ``index``, and then send the claim again."""
         if self._claim is not None and self._claim.id == claim:
             self._claim.deferred = index
-            self._to_leader({"type": "node.defer", "lease": claim})
+            self._to_leader(LeaseReleased(type="node.defer", lease=claim))
 
     def touch(self) -> None:
         """Report to the leader that this node is using the lease, and which transaction is running."""
@@ -273,7 +292,9 @@ class LeaderClient:
 
     def _announce_holder(self, claim: LeaseClaim, *, busy: bool) -> None:
         who = self._lease.who()
-        message = {"type": "node.touch", "lease": claim.id, "who": who or claim.who, "busy": busy and who is not None}
+        message = LeaseHeartbeat(
+            type="node.touch", lease=claim.id, who=who or claim.who, busy=busy and who is not None
+        )
         self._to_leader(message)
 
     def barrier(self, done: Callable[[int | None], None]) -> None:
@@ -314,7 +335,7 @@ class LeaderClient:
     def _refuse_pending(self, why: str, reason: str) -> None:
         """Refuse the waiting callers, because this node has become "failed", "stopped", "suspect" or "stuck"."""
         if self._read_lease.end():
-            self._to_leader({"type": RETURN})
+            self._to_leader(ReadLeaseReturned(type="node.lease_returned"))
         claim = self._claim
         if why in {"suspect", "stuck"} and claim is not None:
             self.release(claim.id)
@@ -354,15 +375,22 @@ class LeaderClient:
             for claim in tuple(self._unreleased):
                 self._host.release_lease(claim)  # through the host, so that it overtakes no COMMIT
             if view.leader is not None:
-                self._to_leader({"type": "node.told", **self.row_locks.on_leader(view.term)})
+                self._to_leader(self.row_locks.on_leader(view.term))
         early, self._early = self._early, []
         for peer, message in early:
             with suppress(KeyError, TypeError, ValueError):  # a malformed message must not cost the others
                 self._handlers[message["type"]](peer, message)
         self.leader.dispatch()
 
-    def on_message(self, peer: str, message: Message) -> None:
-        """Handle a member's message. Raises KeyError, TypeError or ValueError if the message is malformed."""
+    def on_message(self, peer: str, message: ToLeader | FromLeader) -> None:
+        if message["type"] == "node.submit":
+            # An item that no node can decode must not enter the log, where it would stop all nodes permanently.
+            check_item(ItemKind(message["kind"]), message["data"], message["id"], message.get("solo"))
+            if not message.get("budget", 0.0) >= 0:  # written this way to reject NaN too
+                raise ValueError("the time limit of a request must not be negative")
+        self._handle(peer, message)
+
+    def _handle(self, peer: str, message: ToLeader | FromLeader) -> None:
         handle = self._handlers[message["type"]]
         if "term" in message and self._view.role != "leader" and self._raft.view.role == "leader":
             # This member was elected in the present round of the loop, and the sender would not send this again.
@@ -396,7 +424,7 @@ class LeaderClient:
             or (claim is not None and (claim.held is None or claim.deferred is not None))
         )
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Handle deadlines and resends. Call this about every 50 ms while :attr:`waits` is true."""
         now = monotonic()
         self.leader.tick()
@@ -411,7 +439,7 @@ class LeaderClient:
 
     # To the leader ----------------------------------------------------------------------------------------
 
-    def _to_leader(self, message: Message) -> bool:
+    def _to_leader(self, message: ToLeader) -> bool:
         leader = self._view.leader
         if leader is None or self._health.failed is not None:
             return False
@@ -419,7 +447,7 @@ class LeaderClient:
         if leader == self._address:
             if self._view.role != "leader":
                 return False
-            self.on_message(self._address, message)
+            self._handle(self._address, message)
             return True
         return self._raft.send(leader, message)
 
@@ -436,28 +464,19 @@ class LeaderClient:
         attempt.sent_to = target
         request = attempt.request
         kind, payload = request.item
-        sent = self._to_leader(
-            {
-                "type": "node.submit",
-                "id": request.id.to_bytes(),
-                "kind": kind,
-                "data": payload,
-                "solo": request.solo,
-                "parts_left": request.parts_left,
-                "lease": request.lease,
-                "again": attempt.sent > 1,
-                **({} if request.access == ANY_TABLE else {"access": request.access}),
-                "budget": max(attempt.deadline - self._deadline_clock.now(), 0.0),
-            }
-        )
-        if not sent:
+        message = Submit(type="node.submit", id=request.id.to_bytes(), kind=kind, data=payload, solo=request.solo)
+        message |= {"parts_left": request.parts_left, "lease": request.lease, "again": attempt.sent > 1}
+        if request.access != ANY_TABLE:
+            message["access"] = request.access
+        message["budget"] = max(attempt.deadline - self._deadline_clock.now(), 0.0)
+        if not self._to_leader(message):
             attempt.sent -= 1
             attempt.sent_to = None
 
     def _send_opening(self, opening: PendingItem) -> None:
         budget = max(opening.deadline - self._deadline_clock.now(), 0.0)
         kind = opening.kind
-        self._to_leader({"type": "node.submit", "id": b"", "kind": kind, "data": opening.origin, "budget": budget})
+        self._to_leader(Submit(type="node.submit", id=b"", kind=kind, data=opening.origin, budget=budget))
 
     def _take_openings(self, origin: bytes) -> list[PendingItem]:
         taken = [opening for opening in self._openings if opening.origin == origin]
@@ -470,13 +489,13 @@ class LeaderClient:
             return
         claim.sent_to, claim.deferred = target, None
         who = self._lease.who()
-        message = {
-            "type": "node.lease",
-            "lease": claim.id,
-            "who": who or claim.who,
-            "nowait": claim.nowait,
-            "held": None if who is None else claim.held,
-        }
+        message = LeaseRequest(
+            type="node.lease",
+            lease=claim.id,
+            who=who or claim.who,
+            nowait=claim.nowait,
+            held=None if who is None else claim.held,
+        )
         if not self._to_leader(message) and self._claim is claim:
             claim.sent_to = None
 
@@ -492,7 +511,7 @@ class LeaderClient:
     def _request_barrier(self) -> None:
         self._barrier_sent, self._barrier_session = monotonic(), self._session
         # Send Raft's own term: the view's may be older than a vote of this member.
-        message = {"type": "node.barrier", "number": self._barrier_number, "raft_term": self._host.term}
+        message = Barrier(type="node.barrier", number=self._barrier_number, raft_term=self._host.term)
         if self._read_lease.asks:
             message["lease"] = True
         if not self._to_leader(message):
@@ -525,28 +544,28 @@ class LeaderClient:
             self._request_barrier()  # with the same number, so that a late answer still counts
         self._send_barriers()
 
-    def answer(self, source: str, message: Message) -> bool:
+    def answer(self, source: str, message: FromLeader) -> bool:
         """Send the leader's message to a member, which may be this one."""
         if source == self._address:
-            self.on_message(source, message)
+            self._handle(source, message)
             return True
         return self._raft.send(source, message)
 
     # From the leader --------------------------------------------------------------------------------------
 
-    def _on_granted(self, peer: str, message: Message) -> None:
+    def _on_granted(self, peer: str, message: LeaseGranted) -> None:
         claim, index = self._claim, message["index"]
         self.row_locks.has_locks = bool(message.get("has_locks"))
         if claim is None or claim.id != message["lease"]:
-            self._to_leader({"type": "node.release", "lease": message["lease"]})
+            self._to_leader(LeaseReleased(type="node.release", lease=message["lease"]))
         elif self._view.leader not in {peer, None}:
             pass  # the sender no longer leads, and the claim has already gone to the new leader
         elif self._lease.granted(claim.id, index, self._view.term):
             claim.held = index
         else:
-            self._to_leader({"type": "node.release", "lease": claim.id})
+            self._to_leader(LeaseReleased(type="node.release", lease=claim.id))
 
-    def _on_wanted(self, _peer: str, message: Message) -> None:
+    def _on_wanted(self, _peer: str, message: LeaseWanted) -> None:
         claim = self._claim
         if claim is None or claim.id != message["lease"]:
             return
@@ -556,10 +575,10 @@ class LeaderClient:
         if self._lease.wanted_by_others(claim.id, float(message["run"])) and message.get("nowait", True):
             self._announce_holder(claim, busy=True)
 
-    def _on_held(self, _peer: str, message: Message) -> None:
+    def _on_held(self, _peer: str, message: LeaseHeld) -> None:
         self._lease.held(str(message["who"]))
 
-    def _on_refused(self, peer: str, message: Message) -> None:
+    def _on_refused(self, peer: str, message: Refused) -> None:
         refused = RequestRefused(message["reason"], message["text"])
         subject = message["subject"]
         claim = self._claim
@@ -577,7 +596,7 @@ class LeaderClient:
             if attempt.sent == 1 and peer == self._view.leader:
                 self._requests.refuse(attempt, refused)
 
-    def _on_barrier_ok(self, _peer: str, message: Message) -> None:
+    def _on_barrier_ok(self, _peer: str, message: BarrierAnswer) -> None:
         if message["number"] == self._barrier_number:
             self._read_lease.on_answer(message)
             self._complete_barriers(message["index"])

@@ -12,8 +12,9 @@ from ...raft.config import RaftView
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.replay.write_sets import lock_state_item
-from ..lock_messages import LockCall, Reply, RowsAnswer, RowsHint
-from ..messages import Host, Message, RaftPort
+from ..interfaces import Host, RaftPort
+from ..messages.locks import LockCall, Reply
+from ..messages.members import FromLeader, Resent, RowsAnswer, RowsCall, RowsHint, RowsRenewal
 from ..rows.hints import HintFile, encode_hints
 from ..rows.lock_manager import LockManager
 from .sequencer import Sequencer, Write
@@ -34,7 +35,7 @@ class LeaderLocks:
         host: Host,
         raft: RaftPort,
         sequencer: Sequencer,
-        answer: Callable[[str, Message], bool],
+        answer: Callable[[str, FromLeader], bool],
         hint_file: HintFile,
     ) -> None:
         self._host = host
@@ -63,24 +64,21 @@ class LeaderLocks:
 
     # ---- messages
 
-    def on_call(self, peer: str, message: Message) -> None:
-        """Handle a :class:`~..lock_messages.RowsCall`."""
+    def on_call(self, peer: str, message: RowsCall) -> None:
         self._follow_host()
         self.manager.request(peer, call := LockCall.decode(message["call"]))
         if call.lease and call.locks:
             self._hinted = -inf
 
-    def on_renewal(self, peer: str, message: Message) -> None:
-        """Handle a :class:`~..lock_messages.RowsRenewal`."""
+    def on_renewal(self, peer: str, message: RowsRenewal) -> None:
         self.manager.renew(peer, message["owners"])
         for name in message["ended"]:
             self.manager.revoke(name)
 
-    def on_hint(self, _peer: str, message: Message) -> None:
-        """Handle a :class:`~..lock_messages.RowsHint`."""
+    def on_hint(self, _peer: str, message: RowsHint) -> None:
         self._hint_file.store(b"" + message["hint"])
 
-    def on_owners(self, peer: str, message: Message) -> None:
+    def on_owners(self, peer: str, message: Resent) -> None:
         """Note which of a member's transactions may have locks. Releases before 0.9.0 name none."""
         self._unreported |= (owners := set(message.get("owners", ())))
         if message.get("knows_all"):
@@ -100,7 +98,7 @@ class LeaderLocks:
             if answer.floor and answer.floor >= self.manager.last_index:
                 self._raft.awaited_by(source)
             sent = answer if holder is None else answer._replace(text=holder.who)
-            self._answer(source, dict(RowsAnswer(type="node.rows_answer", owner=name, answer=sent)))
+            self._answer(source, RowsAnswer(type="node.rows_answer", owner=name, answer=sent))
         if self._leaving:
             self._send_hints()
 
@@ -131,7 +129,7 @@ class LeaderLocks:
         hint = encode_hints(self.manager.term, self.manager.hints(HINT_AGE_SECONDS, self._leaving))
         connected = self._raft.view.connected
         for peer in sorted(connected - self._informed if hint == self._hint_file.data else connected):
-            self._raft.send(peer, dict(RowsHint(type="node.rows_hint", hint=hint)))
+            self._raft.send(peer, RowsHint(type="node.rows_hint", hint=hint))
         self._hint_file.store(hint)
         self._informed, self._hinted = connected, self._ticked
 

@@ -15,7 +15,7 @@ from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
 from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
-from ..messages import Host
+from ..interfaces import Host
 from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
 from .turn_timer import TurnTimer

@@ -10,10 +10,10 @@ from typing import Protocol
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import ChangeRefused, Members, Role
-from ..messages import Message
+from ..interfaces import Part, Tick
+from ..messages.members import ChangeAnswer, ChangeRequest, Message
 from ..threads import Latch
 
-PREFIX = "node.members_"
 """The prefix of this module's message types."""
 RESEND_INTERVAL_SECONDS = 0.2
 
@@ -64,13 +64,15 @@ class _Pending:
     done: str
 
 
-class MemberChangeSender:
+class MemberChangeSender(Part):
     """The component that sends membership changes to the leader, and carries them out while this node leads.
 
     The leader makes one change at a time. A request is resent until it succeeds, is refused permanently, or times
     out. A request for a change that is already in effect succeeds. ``transferring`` is called on the leader before a
     handover. Owned by the loop thread.
     """
+
+    prefix = "node.members_"
 
     def __init__(self, address: str, raft: MembersPort, transferring: Callable[[], object]) -> None:
         self._transferring = transferring
@@ -94,7 +96,7 @@ class MemberChangeSender:
         """Whether a request or an uncommitted change is pending."""
         return bool(self._requests or self._pending)
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Answer the members whose requested changes are now committed, and resend this node's unanswered requests.
 
         Call this about every 50 ms while :attr:`waits` is true.
@@ -121,13 +123,12 @@ class MemberChangeSender:
             leader == request.address if request.address else request.leader is not None and leader != request.leader
         )
 
-    def on_message(self, peer: str, message: Message) -> None:
-        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
-        match message["type"].removeprefix(PREFIX):
-            case "ask":
+    def on_message(self, peer: str, message: ChangeRequest | ChangeAnswer) -> None:
+        match message["type"]:
+            case "node.members_ask":
                 verb, address = str(message["verb"]), str(message["address"])
                 self._on_request(peer, bytes(message["token"]), verb, address, message)
-            case "told":
+            case "node.members_told":
                 request = self._requests.get(message["token"])
                 if request is None:
                     return
@@ -136,12 +137,10 @@ class MemberChangeSender:
                     return
                 del self._requests[request.token]
                 request.set(ChangeRefused(str(message["refused"])) if message["refused"] else str(message["done"]))
-            case kind:
-                raise ValueError(f"no such message: {kind!r:.40}")
 
     # The leader's side
 
-    def _on_request(self, peer: str, token: bytes, verb: str, address: str, message: Message) -> None:
+    def _on_request(self, peer: str, token: bytes, verb: str, address: str, message: ChangeRequest) -> None:
         if token in self._pending:
             return
         learner = bool(message["learner"])
@@ -173,21 +172,21 @@ class MemberChangeSender:
         self.tick()
 
     def _send_request(self, request: MemberChange, leader: str) -> None:
-        message = {
-            "type": f"{PREFIX}ask",
-            "token": request.token,
-            "verb": request.verb,
-            "address": request.address,
-            "learner": request.learner,
-            "again": request.again,
-        }
+        message = ChangeRequest(
+            type="node.members_ask",
+            token=request.token,
+            verb=request.verb,
+            address=request.address,
+            learner=request.learner,
+            again=request.again,
+        )
         request.again = True
         self._send(leader, message)
 
     def _reply(self, peer: str, token: bytes, *, done: str = "", refused: str = "", again: bool = False) -> None:
-        self._send(peer, {"type": f"{PREFIX}told", "token": token, "done": done, "refused": refused, "again": again})
+        self._send(peer, ChangeAnswer(type="node.members_told", token=token, done=done, refused=refused, again=again))
 
-    def _send(self, peer: str, message: Message) -> None:
+    def _send(self, peer: str, message: ChangeRequest | ChangeAnswer) -> None:
         if peer == self._address:
             self.on_message(peer, message)
         else:

@@ -9,9 +9,9 @@ from math import inf
 from typing import Protocol, runtime_checkable
 
 from ...common.clock import monotonic
-from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..api import Discovery, Named
+from ..interfaces import Part, Tick
 from ..threads import Worker
 
 INTERVAL_SECONDS = 1.0
@@ -33,7 +33,7 @@ class FollowedCluster(Protocol):
         """
 
 
-class MemberLookup:
+class MemberLookup(Part):
     """The periodic search for other nodes, for example in DNS, while this node waits to join a cluster.
 
     The result goes to the Raft driver, and may be wrong or incomplete. It is used to find a member that can admit
@@ -63,9 +63,9 @@ class MemberLookup:
         """Stop the lookup thread. If a lookup hangs, return after a timeout; the thread ends with that lookup."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """Start a lookup if one is due and this node is waiting to join."""
-        if view.waiting and monotonic() >= self._due:
+        if tick.view.waiting and monotonic() >= self._due:
             self._due = inf
             self._worker.run(self._discovery.look, self._on_answer)
 

@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import cast
+from collections.abc import Callable, Collection
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..lock_messages import Wait
-from ..messages import Host, MemberReport, Message, RaftPort
+from ..interfaces import Host, Part, RaftPort, Tick
+from ..messages.locks import Wait
+from ..messages.members import MemberReport, ProgressReport
 from ..telemetry.clocks import Clocks
 from .aborts import blocked_entry_in
 from .health import Health
 
-REPORT = "node.progress"
 """The type of the message that carries a report."""
 REPORT_INTERVAL_SECONDS = 0.5
 
 
-class MemberReports:
+class MemberReports(Part):
     """The sender of this node's reports, and the store of the other members' reports. Owned by the loop thread.
 
     ``latest`` holds each member's last report, however old.
     """
+
+    prefix = "node.progress"
 
     def __init__(self, address: str, host: Host, raft: RaftPort, health: Health, clocks: Clocks) -> None:
         self._address = address
@@ -34,6 +35,7 @@ class MemberReports:
         self._leader_arriving = False
         self._lacking: Collection[str] = ()
         self._reported_at = 0.0
+        self.on_report: Callable[[MemberReport], None] = lambda _report: None
         self.latest: dict[str, MemberReport] = {}
 
     def on_view(self, view: RaftView) -> None:
@@ -46,14 +48,13 @@ class MemberReports:
         if view.connected - before.connected:
             self.report_soon()
 
-    def receive(self, peer: str, message: Message) -> MemberReport:
-        """Store and return a member's report. Raises KeyError, TypeError or ValueError if the report is malformed."""
+    def on_message(self, peer: str, message: ProgressReport) -> None:
         report = _checked(message)
         self._clocks.receive(peer, message)
         self.latest[peer] = {**report, "heard": monotonic(), "commit": self._raft.view.commit_index}
-        return report
+        self.on_report(report)
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Send this node's report if it is due."""
         self._leader_arriving = self._raft.receiving(self._view.leader or "") < REPORT_INTERVAL_SECONDS
         # The interval is a multiple of the tick, so allow for a tick that comes slightly early.
@@ -66,7 +67,7 @@ class MemberReports:
         report = self._host.progress()
         self._lacking = report.get("lacking") or ()
         for peer in self._view.connected:
-            self._raft.send(peer, {"type": REPORT, **report, **self._clocks.stamp(peer)})
+            self._raft.send(peer, {"type": "node.progress", **report, **self._clocks.stamp(peer)})
 
     def report_soon(self) -> None:
         """Schedule this node's report for the next :meth:`tick`."""
@@ -142,7 +143,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
 }
 
 
-def _checked(message: Message) -> MemberReport:
+def _checked(message: MemberReport) -> MemberReport:
     """Return a message as a report, or raise ValueError if a field has the wrong type.
 
     Reports are checked on arrival because every later tick reads them.
@@ -163,6 +164,5 @@ def _checked(message: Message) -> MemberReport:
     release = message.get("release")
     if release and [type(release.get(key)) for key in ("number", "id", "finished")] != [int, str, str]:
         raise ValueError("a release must be a number and two ids")
-    report = cast("MemberReport", message)
-    blocked_entry_in(report)
-    return report
+    blocked_entry_in(message)
+    return message

@@ -18,7 +18,7 @@ from math import inf
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..api import NodeConfig
-from ..messages import MemberReport
+from ..messages.members import MemberReport
 from .member_lookup import MemberLookup
 
 logger = logging.getLogger("django_raftsqlite.node")

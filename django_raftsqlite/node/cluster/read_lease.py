@@ -7,11 +7,11 @@ from typing import Protocol
 
 from ...common.protocols import READ_LEASES_SINCE
 from ...raft.driver import RaftDriver
-from ..messages import Host, Message
+from ..interfaces import Host
+from ..messages.members import BarrierAnswer
 
 RENEW_SHARE = 0.4
 """The interval at which a lease that is in use is renewed, as a share of the lease's length."""
-RETURN = "node.lease_returned"
 
 
 class Page(Protocol):
@@ -50,7 +50,7 @@ class ReadLeaseClient:
         """Whether the barrier in flight asks for a lease."""
         return self._asking and self._driver.read_lease.requested
 
-    def on_answer(self, message: Message) -> None:
+    def on_answer(self, message: BarrierAnswer) -> None:
         """Take the lease that the leader may have granted with its answer to the barrier in flight."""
         if "lease" in message and self.asks:
             seconds, index = message["lease"]

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ..messages import Message, RaftPort
+from ..interfaces import Part, RaftPort
+from ..messages.members import Receipt
 from ..threads import Applied
 
-PREFIX = "node.receipt"
 NEAR_SECONDS = 0.01
 """The longest round trip, in seconds, at which a member counts as nearby and is waited for."""
 MAX_WAIT_SECONDS = 0.1
@@ -29,12 +29,14 @@ class _Waiter:
     done: Callable[[bool], object]
 
 
-class Receipts:
+class Receipts(Part):
     """The exchange of receipts: messages in which a member confirms how far it has applied the log.
 
     ``owed`` maps each member that has requested a receipt from this node to the log index in question. Owned by the
     loop thread, but any thread may read ``owed``.
     """
+
+    prefix = "node.receipt"
 
     def __init__(self, raft: RaftPort, applied: Applied) -> None:
         self._raft = raft
@@ -49,7 +51,7 @@ class Receipts:
         view, self._requested_index = self._raft.view, max(index, self._requested_index)
         near = {peer for peer in view.connected if view.round_trips.get(peer, 0.0) <= NEAR_SECONDS}
         for peer in sorted(near):
-            self._raft.send(peer, {"type": "node.receipt_wanted", "index": index})
+            self._raft.send(peer, Receipt(type="node.receipt_wanted", index=index))
         if awaited := near - self._lagging:
             self._waiters.append(_Waiter(index, awaited, done))
         else:
@@ -62,7 +64,7 @@ class Receipts:
                 self._lagging |= waiter.peers
         self._release()
 
-    def on_message(self, peer: str, message: Message) -> None:
+    def on_message(self, peer: str, message: Receipt) -> None:
         """Handle a receipt, or a request for one. Raises KeyError, TypeError or ValueError if malformed."""
         index = int(message["index"])
         if message["type"] == "node.receipt_wanted":
@@ -84,7 +86,7 @@ class Receipts:
 
     def _answer(self, peer: str) -> None:
         index = self._applied.index
-        if not self._raft.send(peer, {"type": "node.receipt", "index": index}) or index >= self.owed[peer]:
+        if not self._raft.send(peer, Receipt(type="node.receipt", index=index)) or index >= self.owed[peer]:
             del self.owed[peer]
 
     def _release(self) -> None:

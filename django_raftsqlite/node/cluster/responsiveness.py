@@ -6,7 +6,7 @@ from collections import deque
 from math import inf
 
 from ...common.timing import SILENCE_MARGIN_SECONDS
-from ..messages import RaftPort
+from ..interfaces import RaftPort
 from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 

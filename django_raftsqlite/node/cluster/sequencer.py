@@ -16,7 +16,7 @@ from operator import attrgetter
 
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.replay.locks import is_renewal
-from ..lock_messages import Access
+from ..messages.locks import Access
 
 MAX_BATCH_ITEMS = 512
 MAX_BATCH_BYTES = 512 * 1024

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 from ...common.clock import monotonic
 from ...sqlite.lock_modes import describe_key
 from ..api import Ended
-from ..lock_messages import ID_LENGTH, Wait
-from ..messages import Message, RaftPort
+from ..interfaces import Part, RaftPort
+from ..messages.locks import ID_LENGTH, Wait
+from ..messages.members import EndAnswer, EndCommand
 from ..rows.lock_client import LockClient
 from ..threads import Latch
 from .lease import LeaseQueue, Turn
 from .member_reports import MemberReports
 
-PREFIX = "node.transactions_"
 """The prefix of this module's message types."""
 SHOWN = 20
 """The most transactions that a node lists in a report."""
@@ -157,11 +157,13 @@ class EndRequest(Latch[EndResult]):
         self.awaited: set[str] = set()
 
 
-class EndRequests:
+class EndRequests(Part):
     """The exchange of operators' requests to end a transaction, which go to all connected members.
 
     Owned by the loop thread.
     """
+
+    prefix = "node.transactions_"
 
     def __init__(
         self, address: str, transactions: Transactions, raft: RaftPort, member_reports: MemberReports
@@ -179,24 +181,24 @@ class EndRequests:
             request.set(result)
             return
         self._requests[request.token] = request
-        message = {"type": f"{PREFIX}end", "token": request.token, "name": request.name, "by": request.by}
-        request.awaited = {peer for peer in self._member_reports.recent() if self._raft.send(peer, dict(message))}
+        message = EndCommand(type="node.transactions_end", token=request.token, name=request.name, by=request.by)
+        request.awaited = {peer for peer in self._member_reports.recent() if self._raft.send(peer, message)}
         self._conclude(request)
 
     def cancel(self, request: EndRequest) -> None:
         """Forget a request whose author no longer waits."""
         self._requests.pop(request.token, None)
 
-    def on_message(self, peer: str, message: Message) -> None:
-        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
-        match message["type"].removeprefix(PREFIX):
-            case "end":
+    def on_message(self, peer: str, message: EndCommand | EndAnswer) -> None:
+        match message["type"]:
+            case "node.transactions_end":
                 result = self._transactions.end(str(message["name"]), str(message["by"]))
                 done, text = (False, "") if result is None else result
                 self._raft.send(
-                    peer, {"type": f"{PREFIX}told", "token": bytes(message["token"]), "done": done, "text": text}
+                    peer,
+                    EndAnswer(type="node.transactions_told", token=bytes(message["token"]), done=done, text=text),
                 )
-            case "told":
+            case "node.transactions_told":
                 request = self._requests.get(message["token"])
                 if request is None:
                     return
@@ -206,8 +208,6 @@ class EndRequests:
                     request.set(EndResult(bool(message["done"]), str(message["text"])))
                 else:
                     self._conclude(request)
-            case kind:
-                raise ValueError(f"no such message: {kind!r:.40}")
 
     def _conclude(self, request: EndRequest) -> None:
         if request.awaited:

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..messages import Host, MemberReport, Message, RaftPort
+from ..interfaces import Host, Part, RaftPort, Tick
+from ..messages.members import DigestVote, MemberReport
 from .suspect import FileHealth
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-PREFIX = "node.diverged_"
 """The prefix of this module's message types."""
 KEPT = 8192
 """The number of recent log entries for which a node keeps the digest."""
@@ -65,7 +65,7 @@ class Vote:
     answers: dict[str, bytes] = field(default_factory=dict)
 
 
-class Divergence:
+class Divergence(Part):
     """The comparison of the members' states. If states differ, the leader holds a vote, and the majority is right.
 
     A digest covers the results of all earlier entries, so digests that differ once differ from then on, and a
@@ -79,6 +79,8 @@ class Divergence:
     correct copy, and stopping both members would turn a difference in one row into an outage. So both members
     continue, and both report the difference. Owned by the loop thread.
     """
+
+    prefix = "node.diverged_"
 
     def __init__(
         self, address: str, digests: Digests, *, host: Host, raft: RaftPort, file_health: FileHealth
@@ -96,8 +98,9 @@ class Divergence:
         """A description for each member whose digest differs from this node's while no majority can decide."""
         return {peer: reason for peer, (_, reason) in self._differing.items()}
 
-    def tick(self, view: RaftView, heard: Mapping[str, MemberReport], *, suspect: bool) -> None:
+    def tick(self, tick: Tick) -> None:
         """Compare the digests in the members' recent reports (``heard``) and, on the leader, conduct the vote."""
+        (view, heard), suspect = tick, self._file_health.suspect is not None
         differing_index = None if suspect else self._compare(heard)
         if view.role != "leader" or not view.established:
             self._vote = None
@@ -115,32 +118,29 @@ class Divergence:
                 vote.answers[self._address] = mine
             for peer in view.connected:
                 if peer not in vote.answers:
-                    self._raft.send(peer, {"type": f"{PREFIX}ask", "index": vote.index})
+                    self._raft.send(peer, DigestVote(type="node.diverged_ask", index=vote.index))
             self._count(vote, view, heard)
 
-    def on_message(self, peer: str, message: Message, view: RaftView, *, suspect: bool) -> None:
-        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
-        index = int(message["index"])
-        match message["type"].removeprefix(PREFIX):
-            case "ask":
+    def on_message(self, peer: str, message: DigestVote) -> None:
+        index, view, suspect = int(message["index"]), self._raft.view, self._file_health.suspect is not None
+        match message["type"]:
+            case "node.diverged_ask":
                 digest = self._digests.get(index)
                 if digest is not None and not suspect:
-                    self._raft.send(peer, {"type": f"{PREFIX}answer", "index": index, "digest": digest})
-            case "answer":
+                    self._raft.send(peer, DigestVote(type="node.diverged_answer", index=index, digest=digest))
+            case "node.diverged_answer":
                 if self._vote is not None and self._vote.index == index:
                     self._vote.answers[peer] = bytes(message["digest"])
                     self._vote.requested = min(self._vote.requested, monotonic() - REQUEST_INTERVAL_SECONDS)
-            case "accuse":
+            case "node.diverged_accuse":
                 # Check the digest again: this node may have replaced its database since the leader sent the message.
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._host.distrust(str(message["reason"]), index)
-            case "undecided":
+            case "node.diverged_undecided":
                 mine = self._digests.get(index)
                 if peer == view.leader and mine is not None and mine != message["digest"]:
                     self._differ(peer, index)
-            case kind:
-                raise ValueError(f"no such message: {kind!r:.40}")
 
     def _compare(self, heard: Mapping[str, MemberReport]) -> int | None:
         """Compare this node's digests with those in the members' reports (``heard``).
@@ -177,7 +177,7 @@ class Divergence:
                 for peer, digest in vote.answers.items():
                     if mine is not None and digest != mine:
                         self._differ(peer, vote.index)
-                        message = {"type": f"{PREFIX}undecided", "index": vote.index, "digest": mine}
+                        message = DigestVote(type="node.diverged_undecided", index=vote.index, digest=mine)
                         self._raft.send(peer, message)
             return
         agreeing = sorted(peer for peer, digest in vote.answers.items() if digest == right)
@@ -190,7 +190,7 @@ class Divergence:
             elif heard.get(peer, {}).get("suspect") is None:
                 logger.error("%s is suspect: %s", peer, reason)
                 self._raft.send(
-                    peer, {"type": f"{PREFIX}accuse", "index": vote.index, "digest": right, "reason": reason}
+                    peer, DigestVote(type="node.diverged_accuse", index=vote.index, digest=right, reason=reason)
                 )
         if complete:
             self._vote = None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..messages import RaftPort
+from ..interfaces import RaftPort
 from ..threads import Applied
 from .note import FileNote
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 
 from ...common.clock import monotonic
-from ...raft.config import RaftView
-from ..messages import Host, MemberReport
+from ..interfaces import Host, Part, Tick
 from .divergence import majority
 from .note import FileNote
 from .suspect import FileHealth
@@ -21,7 +19,7 @@ RESULT_TIMEOUT_SECONDS = 5.0
 """The time to wait for the remaining voters' hashes when this node's hash differs and no majority agrees yet."""
 
 
-class StartupComparison:
+class StartupComparison(Part):
     """A check, by comparison with the other members, whether another program changed a killed node's database file.
 
     A missing -wal file shows that a program opened the file, but not whether the program wrote. Most such programs
@@ -49,11 +47,12 @@ class StartupComparison:
         self._verification.forget()
         self._note.touched, self._warned = reason, False
 
-    def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
+    def tick(self, tick: Tick) -> None:
         """If another program opened the database file, have the members compare their content.
 
         Request the comparison, and evaluate the results in the members' reports (``heard``).
         """
+        view, heard = tick
         touched, mine = self._note.touched, self._verification.latest
         if touched is None or view.members.voters <= {self._address}:
             return

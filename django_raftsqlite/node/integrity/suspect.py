@@ -19,7 +19,7 @@ from ...common.clock import monotonic
 from ...exceptions import Unavailable
 from ..api import NodeConfig
 from ..events import Events
-from ..messages import Host
+from ..interfaces import Host
 
 logger = logging.getLogger("django_raftsqlite.node")
 

@@ -6,30 +6,28 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 import apsw
 
 from ...common.clock import monotonic
-from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.determinism.connections import Connection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
-from ..messages import Host, MemberReport, Message
+from ..interfaces import Host, Part, Tick
+from ..messages.members import WrongContent
 from ..threads import Stopped, Worker
 from .divergence import majority
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-PREFIX = "node.verified_"
 """The prefix of this module's message types."""
 NICENESS = 10
 
 
-class Verification:
+class Verification(Part):
     """The check that all members have the same rows: each member hashes its database, and the leader compares.
 
     A log entry starts the verification, so that all members hash the same state. :meth:`begin` is called on the apply
@@ -40,6 +38,8 @@ class Verification:
     The continuous comparison in :mod:`.divergence` detects writes that had different results on different members. A
     verification also detects content that changed without a write, such as a damaged page.
     """
+
+    prefix = "node.verified_"
 
     def __init__(self, address: str, host: Host, driver: RaftDriver, machine: StateMachine, *, name: str) -> None:
         self._host = host
@@ -92,8 +92,9 @@ class Verification:
 
         self._worker.run(job, done)
 
-    def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
+    def tick(self, tick: Tick) -> None:
         """As the leader, compare the reported results, and mark the members that differ as suspect. Loop thread."""
+        view, heard = tick
         mine = self.latest
         if view.role != "leader" or mine is None:
             return
@@ -124,16 +125,13 @@ class Verification:
             else:
                 logger.error("%s is suspect: %s", member, reason)
                 self._driver.send(
-                    member, {"type": f"{PREFIX}wrong", "id": mine["id"], "digest": right, "reason": reason}
+                    member, WrongContent(type="node.verified_wrong", id=mine["id"], digest=right, reason=reason)
                 )
 
-    def on_message(self, peer: str, message: Message, view: RaftView) -> None:
-        """Handle the leader's message that this node's content differs from the majority's.
-
-        Raises KeyError, TypeError or ValueError if the message is malformed.
-        """
+    def on_message(self, peer: str, message: WrongContent) -> None:
+        """Handle the leader's message that this node's content differs from the majority's."""
         mine = self.latest
-        if peer != view.leader or mine is None or mine["id"] != message["id"]:
+        if peer != self._driver.view.leader or mine is None or mine["id"] != message["id"]:
             return
         if mine["digest"] is not None and mine["digest"] != message["digest"]:
             self._host.distrust(str(message["reason"]), mine["index"])

@@ -21,6 +21,7 @@ from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
+from ..interfaces import Part, Tick
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_history import parting
@@ -59,7 +60,7 @@ CLOSE_TIMEOUT_SECONDS = 2.0
 """The time that a stopping node waits for a running upload. An upload that outlasts this time is harmless."""
 
 
-class Archiver:
+class Archiver(Part):
     """The part of a node that, while the node leads, uploads committed entries in files called segments.
 
     A new leader lists the segments in the storage, rereads the newest one, and continues after that segment. So no
@@ -182,12 +183,12 @@ class Archiver:
         index = view.first_index if self.archived is None else max(self.archived, view.first_index)
         return Hold(index, self._config.hold)
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """Do the archiving that is due. Raises only MemoryError: consensus must not depend on the archive."""
         if self._broken:
             return
         try:
-            self._tick(view)
+            self._tick(tick.view)
         except MemoryError:
             raise  # the node is then reopened
         except Exception as error:

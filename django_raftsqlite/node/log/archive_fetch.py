@@ -8,10 +8,10 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..cluster.member_reports import MemberReports
-from ..messages import MemberReport, Message
+from ..interfaces import Part
+from ..messages.members import EntriesAnswer, EntriesRequest, MemberReport
 from .archive_segments import LogEntry
 
-PREFIX = "node.archive_"
 """The prefix of this module's message types."""
 
 PIECE = 512 * 1024
@@ -22,7 +22,7 @@ FETCH_TIMEOUT_SECONDS = 30.0
 """The time without any received entry after which a fetch is abandoned. This allows for a member's restart."""
 
 
-class EntryFetcher:
+class EntryFetcher(Part):
     """The part of a node that fetches committed entries from other members, and answers such requests.
 
     A leader that installed a snapshot as a follower may lack entries that the previous leader had committed but not
@@ -30,6 +30,8 @@ class EntryFetcher:
     sends the same data. Requests go only to members that advertise the entries (:meth:`has`); versions that predate
     the fetch messages never advertise any. Loop thread.
     """
+
+    prefix = "node.archive_"
 
     def __init__(self, address: str, driver: RaftDriver, member_reports: MemberReports) -> None:
         self._driver = driver
@@ -75,7 +77,7 @@ class EntryFetcher:
         if holders:
             # Rotate through the members, so that an unresponsive member does not block the fetch.
             peer = next((each for each in holders if each > (self._source or "")), holders[0])
-            if self._driver.send(peer, {"type": f"{PREFIX}want", "first": first, "last": last}):
+            if self._driver.send(peer, EntriesRequest(type="node.archive_want", first=first, last=last)):
                 self._waits_until = now + ANSWER_TIMEOUT_SECONDS
             self._source = peer
             self._requested.add(peer)
@@ -89,17 +91,15 @@ class EntryFetcher:
         others = view.members.by_address.keys() - {self._address}
         return all(peer in reports and reports[peer]["heard"] > self._since for peer in others)
 
-    def on_message(self, peer: str, message: Message, view: RaftView) -> None:
-        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
-        match message["type"].removeprefix(PREFIX):
-            case "want":
+    def on_message(self, peer: str, message: EntriesRequest | EntriesAnswer) -> None:
+        view = self._driver.view
+        match message["type"]:
+            case "node.archive_want":
                 first, last = int(message["first"]), min(int(message["last"]), view.commit_index)
                 entries = self._driver.entries(first, last, PIECE) if first > view.first_index else []
-                self._driver.send(peer, {"type": f"{PREFIX}part", "first": first, "entries": entries})
-            case "part":
+                self._driver.send(peer, EntriesAnswer(type="node.archive_part", first=first, entries=entries))
+            case "node.archive_part":
                 self._on_part(peer, int(message["first"]), message["entries"])
-            case kind:
-                raise ValueError(f"no such message: {kind!r:.40}")
 
     def _on_part(self, peer: str, first: int, entries: Sequence[Sequence[object]]) -> None:
         if self._wanted is None or peer not in self._requested or first != self._wanted[0] or self._found:

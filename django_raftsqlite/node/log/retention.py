@@ -18,7 +18,8 @@ from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..integrity.suspect import FileHealth
-from ..messages import Host, Message
+from ..interfaces import Host, Part, Tick
+from ..messages.members import SnapshotMessage
 from ..threads import Stopped, Worker
 from .archive import Archiver
 from .compaction import Compaction, Hold, TruncateRequest
@@ -28,11 +29,10 @@ from .suspect_comparison import SuspectComparison
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-PREFIX = "node.snapshot_"
 """The prefix of the snapshot message types."""
 
 
-class Upkeep:
+class Upkeep(Part):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
     While the database file is suspect, the log is not truncated and no copy is made. Entries that ``archiver`` has
@@ -40,6 +40,8 @@ class Upkeep:
 
     Loop thread, except for :meth:`start`, :meth:`stop` and :meth:`close`.
     """
+
+    prefix = "node.snapshot_"
 
     def __init__(
         self,
@@ -101,12 +103,12 @@ class Upkeep:
         self._source.close()
         self._target.close()
 
-    def tick(self, view: RaftView) -> None:
+    def tick(self, tick: Tick) -> None:
         """Advance truncation and snapshots. Raises only MemoryError: consensus must not depend on this work."""
         if self._broken:
             return
         try:
-            self._tick(view)
+            self._tick(tick.view)
         except MemoryError:
             raise  # the node is then reopened
         except Exception:
@@ -122,19 +124,16 @@ class Upkeep:
         self._target.tick(view)
         self.comparison.tick(view, self._member_reports.recent())
 
-    def on_message(self, peer: str, message: Message) -> None:
-        """Handle a message whose type begins with PREFIX. Raises KeyError, TypeError or ValueError if malformed."""
-        match message["type"].removeprefix(PREFIX):
-            case "offer":
+    def on_message(self, peer: str, message: SnapshotMessage) -> None:
+        match message["type"]:
+            case "node.snapshot_offer":
                 self._target.on_offer(peer, message, self._driver.view)
-            case "want":
+            case "node.snapshot_want":
                 self._source.on_want(peer, message)
-            case "part":
+            case "node.snapshot_part":
                 self._target.on_part(peer, message)
-            case "gone":
+            case "node.snapshot_gone":
                 self._target.on_gone(peer, message)
-            case kind:
-                raise ValueError(f"no such message: {kind!r:.40}")
 
     def truncate(self, request: TruncateRequest) -> None:
         """Request a truncation of all log entries that no reachable member needs, regardless of the log's size.

@@ -22,7 +22,7 @@ from ...raft.driver import RaftDriver
 from ...sqlite.file.copying import Copied
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
-from ..messages import MemberReport, Message
+from ..messages.members import MemberReport, SnapshotChunk, SnapshotGone, SnapshotOffer, SnapshotRequest
 from ..threads import Stopped, Worker
 from .compaction import Hold
 
@@ -212,11 +212,11 @@ class SnapshotSource:
                 receiver.offered = now
                 self._driver.send(peer, self._offer(copy))
 
-    def on_want(self, peer: str, message: Message) -> None:
+    def on_want(self, peer: str, message: SnapshotRequest) -> None:
         """Handle a member's request for a piece of the copy."""
         copy = self._copy
         if copy is None or message["id"] != copy.id:
-            self._driver.send(peer, {"type": "node.snapshot_gone", "id": message["id"]})
+            self._driver.send(peer, SnapshotGone(type="node.snapshot_gone", id=message["id"]))
             return
         offset, length = int(message["offset"]), int(message["length"])
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
@@ -299,19 +299,19 @@ class SnapshotSource:
         # Close on the worker, after the reads that are already queued.
         self._worker.run(lambda: os.close(copy.descriptor), lambda _: None)
 
-    def _offer(self, copy: Copy) -> Message:
+    def _offer(self, copy: Copy) -> SnapshotOffer:
         copied = copy.copied
-        return {
-            "type": "node.snapshot_offer",
-            "id": copy.id,
-            "index": copied.index,
-            "term": copied.term,
-            "size": copied.size,
-            "page_size": copied.layout.page_size,
-            "encoding": copied.layout.encoding,
-            "members": self._driver.members_at(copied.index),
-            "terms": self._driver.terms_at(copied.index),
-        }
+        return SnapshotOffer(
+            type="node.snapshot_offer",
+            id=copy.id,
+            index=copied.index,
+            term=copied.term,
+            size=copied.size,
+            page_size=copied.layout.page_size,
+            encoding=copied.layout.encoding,
+            members=self._driver.members_at(copied.index),
+            terms=self._driver.terms_at(copied.index),
+        )
 
     def _serve(self) -> None:
         now = monotonic()
@@ -331,7 +331,7 @@ class SnapshotSource:
                 if self._copy is copy:
                     self._drop(copy)
             elif self._driver.send(
-                peer, {"type": "node.snapshot_part", "id": copy.id, "offset": offset, "data": data}
+                peer, SnapshotChunk(type="node.snapshot_part", id=copy.id, offset=offset, data=data)
             ):
                 self.sent_bytes += len(data)
                 receiver = self._receivers.get(peer)

@@ -16,7 +16,8 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...sqlite.file.copying import Layout, NoSpace, need_space
-from ..messages import Host, Message
+from ..interfaces import Host
+from ..messages.members import SnapshotChunk, SnapshotGone, SnapshotOffer, SnapshotRequest
 from ..threads import Stopped, Worker
 from .snapshot_source import LARGEST_PART, PART, digest_of
 
@@ -134,7 +135,7 @@ class SnapshotTarget:
 
     # Events -----------------------------------------------------------------------------------------------
 
-    def on_offer(self, peer: str, message: Message, view: RaftView) -> None:
+    def on_offer(self, peer: str, message: SnapshotOffer, view: RaftView) -> None:
         """Handle the leader's offer of a copy, and start a transfer if this node can use the copy."""
         index, transfer = int(message["index"]), self._transfer
         members = bytes(message["members"])
@@ -161,7 +162,7 @@ class SnapshotTarget:
         self._transfer = transfer = Transfer(id_, index, int(message["term"]), size, peer, members, path, monotonic())
         self._open(transfer)
 
-    def on_part(self, peer: str, message: Message) -> None:
+    def on_part(self, peer: str, message: SnapshotChunk) -> None:
         """Handle a received piece of the copy."""
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving" or message["id"] != transfer.id:
@@ -177,7 +178,7 @@ class SnapshotTarget:
         self._measure(transfer, offset)
         self._write(transfer, offset, data)
 
-    def on_gone(self, peer: str, message: Message) -> None:
+    def on_gone(self, peer: str, message: SnapshotGone) -> None:
         """End the transfer, because the source no longer has the copy."""
         transfer = self._transfer
         if transfer is None or transfer.phase != "receiving":
@@ -259,7 +260,9 @@ class SnapshotTarget:
         piece = min(max(transfer.window // 8 // PART, 1) * PART, LARGEST_PART)
         while transfer.requested < transfer.size and transfer.requested - transfer.written + piece <= transfer.window:
             length = min(piece, transfer.size - transfer.requested)
-            want = {"type": "node.snapshot_want", "id": transfer.id, "offset": transfer.requested, "length": length}
+            want = SnapshotRequest(
+                type="node.snapshot_want", id=transfer.id, offset=transfer.requested, length=length
+            )
             if not self._driver.send(transfer.source, want):
                 return
             transfer.requests.append((transfer.requested, monotonic()))

@@ -23,7 +23,7 @@ from ..api import NodeConfig
 from ..apply.applier import Applier
 from ..integrity.divergence import majority
 from ..integrity.suspect import FileHealth
-from ..messages import MemberReport
+from ..messages.members import MemberReport
 from ..threads import Stopped, call_and_wait
 
 if TYPE_CHECKING:

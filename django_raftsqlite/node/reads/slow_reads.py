@@ -7,7 +7,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ..cluster.member_reports import REPORT_INTERVAL_SECONDS
-from ..messages import MemberReport
+from ..messages.members import MemberReport
 
 SAMPLES = 9
 SAMPLE_INTERVAL_SECONDS = 0.25

@@ -19,10 +19,9 @@ from ..apply.applier import Applier
 from ..attach.lease_page import PageWriter
 from ..cluster.member_reports import MemberReports
 from ..integrity.note import FileNote
-from ..messages import Host, Message
+from ..interfaces import Host, Part, Tick
+from ..messages.members import VisibleAnswer, VisibleRequest
 
-PREFIX = "node.visible"
-REQUEST, ANSWER = f"{PREFIX}_wanted", f"{PREFIX}_index"
 STALL_SECONDS = 0.05
 """How long the applied index must stand still before reads ask the members, and the interval of further requests."""
 ROUND_TIMEOUT_SECONDS = 1.0
@@ -39,12 +38,14 @@ class _Round:
     next_wanted: bool = False
 
 
-class Visibility:
+class Visibility(Part):
     """The part that reports this node's visible index, and collects the other members' for reads that wait.
 
     Any thread may call :meth:`wait` and :meth:`may_pass`; a race on ``_stalled`` only changes when a read asks. All
     else belongs to the loop thread.
     """
+
+    prefix = "node.visible"
 
     def __init__(
         self,
@@ -138,15 +139,20 @@ class Visibility:
         deadline = monotonic() + ROUND_TIMEOUT_SECONDS
         self._round = _Round(members, {member.id for member in others}, self._own_index(), deadline)
         for member in others:
-            self._driver.send(member.address, {"type": REQUEST, "number": self._number})
+            self._driver.send(member.address, VisibleRequest(type="node.visible_wanted", number=self._number))
         self._finish_if_complete(self._round)
 
-    def on_message(self, peer: str, message: Message) -> None:
+    def on_message(self, peer: str, message: VisibleRequest | VisibleAnswer) -> None:
         """Handle a request for the visible index, or an answer. Raises KeyError or TypeError if it is malformed."""
         driver, current = self._driver, self._round
-        if message["type"] == REQUEST:
-            answer = {"id": driver.member_id, "members": driver.view.members.index, "index": self._own_index()}
-            driver.send(peer, {"type": ANSWER, "number": message["number"], **answer})
+        if message["type"] == "node.visible_wanted":
+            number, members, own = message["number"], driver.view.members.index, self._own_index()
+            driver.send(
+                peer,
+                VisibleAnswer(
+                    type="node.visible_index", number=number, id=driver.member_id, members=members, index=own
+                ),
+            )
         elif current is not None and message["number"] == self._number:
             # Another configuration may name a member that was not asked.
             index = message["index"] if message["members"] == current.members.index else inf
@@ -161,7 +167,7 @@ class Visibility:
             if current.next_wanted:
                 self._ask()
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Let all processes read without asking while this node is the only member, and its file is complete."""
         if self._applier.guard.halted:
             self._page.show_alone(False)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...sqlite.entry import pack, unpack
-from ..lock_messages import Owner
+from ..messages.locks import Owner
 from .lock_manager import Hint
 
 FILE_NAME = "row-locks"

@@ -8,8 +8,8 @@ from itertools import islice
 
 from ...common.clock import monotonic
 from ...common.timing import ROW_LOCK_EXPIRY_SECONDS
-from ..lock_messages import ID_LENGTH, Action, LockAnswer, LockCall, Owner, Reply, RowsCall, RowsRenewal
-from ..messages import Message
+from ..messages.locks import ID_LENGTH, Action, LockAnswer, LockCall, Owner, Reply
+from ..messages.members import Resent, RowsAnswer, RowsCall, RowsRenewal, ToLeader
 from ..threads import Latch
 
 REMEMBERED = 1000
@@ -46,7 +46,7 @@ class LockClient:
     Owned by the loop thread. Any thread may read those attributes, and call :meth:`finish_commit`.
     """
 
-    def __init__(self, send: Callable[[Message], bool]) -> None:
+    def __init__(self, send: Callable[[ToLeader], bool]) -> None:
         self._send = send
         self._started = monotonic()
         self._pending: dict[tuple[str, int], PendingCall] = {}
@@ -67,14 +67,14 @@ class LockClient:
         elif call.action is not Action.LIST:
             self._hear(call.owner)
         self._pending[name, call.number] = pending
-        self._send(dict(RowsCall(type="node.rows_call", call=call)))
+        self._send(RowsCall(type="node.rows_call", call=call))
 
     def renew(self, owners: Sequence[Owner], term: int, poll: Latch[bool]) -> None:
         """Renew some owners' locks. ``poll`` is set when the leader's term is not ``term``, or locks are lost."""
         for owner in owners:
             self._hear(owner)
         if names := [owner.name for owner in owners]:
-            self._send(dict(RowsRenewal(type="node.rows_renewal", owners=names, ended=[])))
+            self._send(RowsRenewal(type="node.rows_renewal", owners=names, ended=[]))
         self._polls = [*(each for each in self._polls if not each.decided), poll]
         if self.term not in {0, term} or any(map(self.lost, names)):
             poll.set(True)
@@ -94,8 +94,7 @@ class LockClient:
         self.over.setdefault(name, answer)
         self.owners.pop(name, None)
 
-    def on_answer(self, _peer: str, message: Message) -> None:
-        """Handle a :class:`~..lock_messages.RowsAnswer`."""
+    def on_answer(self, _peer: str, message: RowsAnswer) -> None:
         name, answer = str(message["owner"]), LockAnswer.decode(message["answer"])
         if answer.term not in {0, self.term}:
             return  # the sender no longer leads, and the request has gone to the new leader
@@ -118,15 +117,16 @@ class LockClient:
         while self._polls:
             self._polls.pop().set(True)
 
-    def on_leader(self, term: int) -> Message:
+    def on_leader(self, term: int) -> Resent:
         """Resend the requests to a new or reconnected leader. Return what it must know about this node's owners."""
         self.term, self.has_locks = term, self.has_locks or bool(self.owners)
         self._end_polls()
         for pending in list(self._pending.values()):
             pending.notice = None
             if not pending.decided:
-                self._send(dict(RowsCall(type="node.rows_call", call=pending.call)))
-        return {"owners": list(self.owners), "knows_all": monotonic() - self._started > ROW_LOCK_EXPIRY_SECONDS}
+                self._send(RowsCall(type="node.rows_call", call=pending.call))
+        knows_all = monotonic() - self._started > ROW_LOCK_EXPIRY_SECONDS
+        return Resent(type="node.told", owners=list(self.owners), knows_all=knows_all)
 
     def refuse(self, error: Exception) -> None:
         """End all waits, because this node accepts no requests."""
@@ -172,4 +172,4 @@ class LockClient:
     def end(self, name: str, why: str) -> None:
         """End an owner's transaction for an operator, and have the leader revoke its locks."""
         self._lose(name, LockAnswer(Reply.ENDED, text=why))
-        self._send(dict(RowsRenewal(type="node.rows_renewal", owners=[], ended=[name])))
+        self._send(RowsRenewal(type="node.rows_renewal", owners=[], ended=[name]))

@@ -13,7 +13,7 @@ from typing import Any
 from ...common.timing import ROW_LOCK_EXPIRY_SECONDS, UNWANTED_LOCK_EXPIRY_SECONDS
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, KEY, LOCKED, PROBE, WHOLE
-from ..lock_messages import EXPIRED, Access, Action, LockAnswer, LockCall, Owner, Reply, Wait
+from ..messages.locks import EXPIRED, Access, Action, LockAnswer, LockCall, Owner, Reply, Wait
 from .deadlocks import find_cycles
 from .lock_table import Holder, LockTable
 

@@ -11,7 +11,7 @@ from operator import or_
 
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE, conflicts
-from ..lock_messages import ID_LENGTH, LockAnswer, LockCall, Owner
+from ..messages.locks import ID_LENGTH, LockAnswer, LockCall, Owner
 
 INDEXED_KEYS = 1000
 """The most keys of one holder in a table's index. The others are looked up in the holder, so a release is quick."""

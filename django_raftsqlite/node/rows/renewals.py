@@ -11,7 +11,7 @@ from ...common.shortages import outlives_shortages, start_thread
 from ...common.timing import ROW_LOCK_RENEW_SECONDS
 from ...exceptions import Error
 from ..api import LockOwner, Renewed
-from ..lock_messages import LockAnswer, Owner
+from ..messages.locks import LockAnswer, Owner
 
 RETRY_SECONDS = 0.05
 

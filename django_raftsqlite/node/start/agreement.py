@@ -18,6 +18,7 @@ from ...sqlite.determinism.capabilities import LOCAL_TIME
 from ...sqlite.determinism.stemmer import STEMMER
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
+from ..interfaces import Part, Tick
 from .facts import EXTENSIONS, READ_EXTENSIONS
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -35,7 +36,7 @@ _SHOWN = 3
 """The maximum number of options or functions that a message names. A handshake reply holds only 300 characters."""
 
 
-class Agreement:
+class Agreement(Part):
     """A record of the C library functions that the cluster uses, and of the members that compute them differently.
 
     Such a function, ``sin()`` for example, can give other results on another machine. Once a write has used a
@@ -54,7 +55,7 @@ class Agreement:
         """Return the C library functions that the schema or any write has used. Any thread."""
         return self._noted | self._machine.c_functions | self._machine.c_functions_of_writes
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Save to disk the names of any C library functions that writes have used for the first time."""
         writes = self._machine.c_functions_of_writes
         if writes <= self._noted:

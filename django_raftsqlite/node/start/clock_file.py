@@ -12,6 +12,7 @@ from ...common.interruptions import raise_if_interruption
 from ...raft.driver import RaftDriver
 from ..api import NodeConfig
 from ..integrity.note import boot
+from ..interfaces import Part, Tick
 from ..telemetry.clocks import LogTime, is_log_time, uptime
 from ..threads import Worker
 
@@ -70,7 +71,7 @@ def host_time(folder: Path) -> int:
     return 0 if reading is None else reading.continued() or reading.time
 
 
-class ClockFile:
+class ClockFile(Part):
     """The writer of the file that carries the log time over to the next hosting process.
 
     The new process starts its clock at the latest time that the previous process may have reached, so the log time
@@ -93,7 +94,7 @@ class ClockFile:
         """Start the worker thread."""
         self._worker.start()
 
-    def tick(self) -> None:
+    def tick(self, _tick: Tick | None = None) -> None:
         """Rewrite the file if the log time is close to the stored upper bound, or has jumped forward."""
         now, moment, written = self._log_time.now(), uptime(), self._written
         if self._writing:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..apply.applier import Applier, Applying
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
-from ..messages import Host
+from ..interfaces import Host
 
 
 class Busy:

@@ -8,13 +8,14 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..apply.applier import Applier
 from ..cluster.lease import LeaseQueue
-from ..lock_messages import Wait
-from ..messages import MemberReport
+from ..interfaces import Part, Tick
+from ..messages.locks import Wait
+from ..messages.members import MemberReport
 
 REMEMBERED = 1000
 
 
-class Delays:
+class Delays(Part):
     """A record of who was in the way of other writers at each tick.
 
     A transaction is named by its id, and a request by the bytes of its id. The loop thread calls :meth:`tick`, and
@@ -32,8 +33,9 @@ class Delays:
         """Return the most seconds for which a transaction or request has kept others waiting without a break."""
         return self._longest.get(name, 0.0)
 
-    def tick(self, view: RaftView, reports: Mapping[str, MemberReport]) -> None:
+    def tick(self, tick: Tick) -> None:
         """Note who keeps others waiting now."""
+        view, reports = tick
         now = monotonic()
         self._since = {name: self._since.get(name, now) for name in self._blocking(view, reports)}
         for name, since in self._since.items():

@@ -25,9 +25,10 @@ from ..integrity.divergence import Divergence
 from ..integrity.note import FileNote
 from ..integrity.suspect import FileHealth
 from ..integrity.verification import Verification
+from ..interfaces import Host
 from ..log.archive import Archiver
 from ..log.retention import Upkeep
-from ..messages import Host, MemberReport
+from ..messages.members import MemberReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
 from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, TransactionStatus, VerificationStatus

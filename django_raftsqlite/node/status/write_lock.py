@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from ...sqlite.text import target_table
 from ..cluster.lease import LeaseQueue
 from ..cluster.sequencer import Sequencer
-from ..lock_messages import Wait
-from ..messages import TurnsReport
+from ..messages.locks import Wait
+from ..messages.members import TurnsReport
 from ..status_types import WriteLockStatus
 
 

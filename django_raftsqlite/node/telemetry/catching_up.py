@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
-from ..messages import MemberReport
+from ..messages.members import MemberReport
 from ..status_types import CatchingUpStatus
 
 FAR = 1000

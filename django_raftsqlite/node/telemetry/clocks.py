@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TypeGuard
 
 from ...common.clock import monotonic
-from ..messages import Message
+from ..messages.members import Timestamps
 
 LATEST_SHARE = 0.2
 """The weight of the latest measurement in the moving averages of offsets and round trips."""
@@ -37,16 +37,16 @@ class Clocks:
         self.round_trips: dict[str, float] = {}
         self.offsets: dict[str, float] = {}
 
-    def stamp(self, peer: str) -> Message:
+    def stamp(self, peer: str) -> Timestamps:
         """Return the timestamps to include in a message to ``peer``."""
         now = monotonic()
-        stamp: Message = {"ping": now, "time": time.time()}
+        stamp: Timestamps = {"ping": now, "time": time.time()}
         heard = self._heard.get(peer)
         if heard is not None and now - heard[1] < EXPIRY_SECONDS:
             stamp["pong"] = [heard[0], now - heard[1]]
         return stamp
 
-    def receive(self, peer: str, message: Message) -> None:
+    def receive(self, peer: str, message: Timestamps) -> None:
         """Update a peer's offset from a message's timestamps, if any. Raise TypeError or ValueError for bad ones."""
         now = monotonic()
         if "ping" not in message:

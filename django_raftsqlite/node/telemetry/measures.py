@@ -20,7 +20,7 @@ from ...raft.config import RaftView
 from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
-from ..messages import MemberReport
+from ..messages.members import MemberReport
 from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
 from .clocks import Clocks
 from .figures import Figures, Recent

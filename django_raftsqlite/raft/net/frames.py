@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
 from typing import Any
 
 import msgpack
@@ -30,7 +31,7 @@ class FrameEncoder:
     def __init__(self) -> None:
         self._packer = msgpack.Packer(use_bin_type=True)
 
-    def encode(self, message: dict[str, Any]) -> bytes:
+    def encode(self, message: Mapping[str, Any]) -> bytes:
         """Return the frame for ``message``, which may contain only built-in types.
 
         Raises FrameError if the body exceeds MAX_FRAME, and TypeError, ValueError or OverflowError for a value that

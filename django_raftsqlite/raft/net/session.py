@@ -7,6 +7,7 @@ import contextlib
 import logging
 import socket
 import ssl
+from collections.abc import Mapping
 from math import inf
 from typing import Any, Protocol, cast
 
@@ -163,7 +164,7 @@ class Session(asyncio.Protocol):
 
     # Methods that the hub calls
 
-    def send(self, message: dict[str, Any]) -> None:
+    def send(self, message: Mapping[str, Any]) -> None:
         """Send one message. Raise FrameError if the message is too large for a frame."""
         if self._transport is not None and not self._closed:
             self.sent = self._loop.time()

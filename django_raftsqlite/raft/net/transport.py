@@ -9,6 +9,7 @@ import logging
 import random
 import socket
 import ssl
+from collections.abc import Mapping
 from dataclasses import replace
 from math import inf
 from typing import Any, Protocol
@@ -203,7 +204,7 @@ class Transport:
             await self._idle.wait()
             deadline_clock.cancel()
 
-    def send(self, peer: str, message: dict[str, Any]) -> bool:
+    def send(self, peer: str, message: Mapping[str, Any]) -> bool:
         """Send a message to a peer. Return False if the peer has no session or has stopped reading.
 
         A message too large for a frame also returns False. True does not guarantee delivery: the session may end

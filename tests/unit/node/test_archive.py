@@ -20,12 +20,12 @@ from django_raftsqlite.common.encryption import MAGIC, NO_KEY, KeyFile, new_key
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.integrity.divergence import Digests
+from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.node.log import archive as archiving
 from django_raftsqlite.node.log.archive import Archiver
 from django_raftsqlite.node.log.archive_fetch import (
     ANSWER_TIMEOUT_SECONDS,
     FETCH_TIMEOUT_SECONDS,
-    PREFIX,
     EntryFetcher,
 )
 from django_raftsqlite.node.log.archive_segments import (
@@ -40,7 +40,7 @@ from django_raftsqlite.node.log.archive_segments import (
     parse_name,
 )
 from django_raftsqlite.node.log.compaction import Hold
-from django_raftsqlite.node.messages import Message
+from django_raftsqlite.node.messages.members import Message
 from django_raftsqlite.node.threads import Applied
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
@@ -202,6 +202,7 @@ class Member:
 
         self.jobs.append(run)
 
+    @property
     def view(self) -> RaftView:
         return RaftView(
             self.role,
@@ -219,7 +220,7 @@ class Member:
     def tick(self, *, times: int = 1) -> None:
         """Let time pass, and what is asked for be done."""
         for _ in range(times):
-            self.archiver.tick(self.view())
+            self.archiver.tick(Tick(self.view, {}))
             while self.jobs:
                 self.jobs.pop(0)()
 
@@ -261,7 +262,7 @@ def test_what_is_committed_is_shipped_once_every_interval(member: Member, store:
     member.tick(times=3)
     assert store.fail == 1, "nothing is asked of the storage"
     assert [(name.first, name.last) for name in store.segments()] == [(2, 10), (11, 15)]
-    assert member.archiver.status(member.view())["behind"] == 0
+    assert member.archiver.status(member.view)["behind"] == 0
 
 
 def test_a_segment_has_the_digests_that_were_known_at_its_first_upload(
@@ -320,13 +321,13 @@ def test_a_follower_ships_nothing_and_knows_what_the_leader_says(member: Member,
     member.log.add(10)
     member.tick(times=3)
     assert store.files == {}
-    assert member.archiver.hold(member.view()) == Hold(1, 1000)
+    assert member.archiver.hold(member.view) == Hold(1, 1000)
     member.said = {"index": 8, "gap": None, "problem": None, "sure": False}
     member.tick()
     assert member.archiver.archived is None
     member.said = {"index": 8, "gap": None, "problem": None, "sure": True}
     member.tick()
-    assert member.archiver.hold(member.view()) == Hold(8, 1000)
+    assert member.archiver.hold(member.view) == Hold(8, 1000)
 
 
 def test_a_leader_that_was_not_heard_of_by_a_quorum_ships_nothing(member: Member, store: MemoryStore) -> None:
@@ -390,7 +391,7 @@ def test_a_storage_that_is_down_is_asked_less_and_less_often(
     assert waits[:3] == sorted(waits[:3])
     assert max(waits) <= 61
     assert len(asked) < 12
-    assert member.archiver.hold(member.view()) == Hold(1, 1000)
+    assert member.archiver.hold(member.view) == Hold(1, 1000)
     store.fail = 0
     clock.now += 61
     member.tick(times=2)
@@ -406,8 +407,8 @@ def test_what_was_cut_before_it_was_shipped_is_a_gap_that_is_told(member: Member
     other = Member(store, member.log)
     other.tick(times=3)
     assert [(name.first, name.last) for name in store.segments()] == [(2, 10), (19, 30)]
-    assert other.archiver.status(other.view())["gap"] == 19
-    assert other.archiver.hold(other.view()).index == 30
+    assert other.archiver.status(other.view)["gap"] == 19
+    assert other.archiver.hold(other.view).index == 30
 
 
 def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, store: MemoryStore, clock: Clock) -> None:
@@ -437,9 +438,9 @@ def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, stor
 def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, clock: Clock) -> None:
     """One that was deposed, and has yet to learn of it, does not take what the next one wrote for another group's."""
     member.log.add(10)
-    member.archiver.tick(member.view())
+    member.archiver.tick(Tick(member.view, {}))
     member.jobs.pop(0)()
-    member.archiver.tick(member.view())
+    member.archiver.tick(Tick(member.view, {}))
     late = member.jobs.pop(0)
     member.log.add(2)
     other = Member(store, member.log)
@@ -494,9 +495,9 @@ class TestEntriesThatOnlyOthersHave:
     def answer(self, leader: Member, other: Member) -> None:
         """What was asked last is answered by a member's real other half."""
         peer, question = leader.sent[-1]
-        assert question["type"] == f"{PREFIX}want"
-        other.missing.on_message("me", question, other.view())
-        leader.missing.on_message(peer, other.sent.pop()[1], leader.view())
+        assert question["type"] == "node.archive_want"
+        other.missing.on_message("me", question)
+        leader.missing.on_message(peer, other.sent.pop()[1])
 
     def holder(self, store: MemoryStore, clock: Clock, *, first: int = 5) -> Member:
         log = FakeLog()
@@ -510,7 +511,7 @@ class TestEntriesThatOnlyOthersHave:
         """In pieces, and shipped in their order; the archive has no gap."""
         other = self.holder(store, clock)
         leader.hear("one", [19, 30], 1.0)
-        leader.hear("other", other.archiver.report(other.view())["has"], 1.0)
+        leader.hear("other", other.archiver.report(other.view)["has"], 1.0)
         leader.tick()
         for _ in range(2):
             assert leader.sent[-1][0] == "other"
@@ -562,8 +563,8 @@ class TestEntriesThatOnlyOthersHave:
             clock.now += ANSWER_TIMEOUT_SECONDS
         assert [peer for peer, _ in leader.sent] == ["one", "other", "one", "other"]
         other = self.holder(store, clock)
-        other.missing.on_message("me", leader.sent[0][1], other.view())
-        leader.missing.on_message("failed", other.sent.pop()[1], leader.view())  # never requested
+        other.missing.on_message("me", leader.sent[0][1])
+        leader.missing.on_message("failed", other.sent.pop()[1])  # never requested
         leader.tick()
         assert covers(store, 10)
         clock.now += FETCH_TIMEOUT_SECONDS
@@ -581,8 +582,8 @@ class TestEntriesThatOnlyOthersHave:
             clock.now += ANSWER_TIMEOUT_SECONDS
         assert [peer for peer, _ in leader.sent] == ["one", "other"]
         one = self.holder(store, clock)
-        one.missing.on_message("me", leader.sent[0][1], one.view())
-        leader.missing.on_message("one", one.sent.pop()[1], leader.view())
+        one.missing.on_message("me", leader.sent[0][1])
+        leader.missing.on_message("one", one.sent.pop()[1])
         leader.tick(times=3)
         assert store.segments()[-1].last > 10
         assert covers(store, store.segments()[-1].last)
@@ -593,8 +594,8 @@ class TestEntriesThatOnlyOthersHave:
         other = self.holder(store, clock, first=12)
         asked: list[list[int]] = []
         for first, last in ((12, 30), (13, 14), (30, 99), (31, 99)):
-            question = {"type": f"{PREFIX}want", "first": first, "last": last}
-            other.missing.on_message("me", question, other.view())
+            question = {"type": "node.archive_want", "first": first, "last": last}
+            other.missing.on_message("me", question)
             asked.append([entry[0] for entry in other.sent.pop()[1]["entries"]])
         assert asked == [[], [13, 14], [30], []]
 
@@ -615,9 +616,7 @@ class TestEntriesThatOnlyOthersHave:
         leader.hear("one", [6, 30], 1.0)
         leader.tick()
         with pytest.raises(ValueError, match="entries"):
-            leader.missing.on_message(
-                "one", {"type": f"{PREFIX}part", "first": 11, "entries": entries}, leader.view()
-            )
+            leader.missing.on_message("one", {"type": "node.archive_part", "first": 11, "entries": entries})
         leader.tick()
         assert covers(store, 10)
 
@@ -716,7 +715,7 @@ class TestCopiesOfTheDatabase:
             member.tick(times=2)
         assert len(member.left) >= 2
         assert {(former, known) for former, _, known in member.left} == {(NAME, last)}
-        assert "a copy of this database" in str(member.archiver.status(member.view())["problem"])
+        assert "a copy of this database" in str(member.archiver.status(member.view)["problem"])
         assert store.files == before
         member.archive = Archive(b"b" * 16, member.log.size, NAME)
         clock.now += 11
@@ -724,7 +723,7 @@ class TestCopiesOfTheDatabase:
         assert {name: store.files[name] for name in before} == before
         added = [parse_name(name.rpartition("/")[2]) for name in store.files if folder_of(b"b" * 16) in name]
         assert [name and name.last for name in added] == [member.log.size]
-        told = member.archiver.status(member.view())
+        told = member.archiver.status(member.view)
         assert (told["problem"], told["left"]) == (None, NAME.hex())
 
     def test_what_a_copy_archived_is_found_at_the_next_start(
@@ -764,7 +763,7 @@ class TestCopiesOfTheDatabase:
         clock.now += 11
         for each, more in ((member, 4), (copy, 9)):
             each.log.add(more)
-            each.archiver.tick(each.view())
+            each.archiver.tick(Tick(each.view, {}))
         names = store.names
         seen = {folder: names(folder) for folder in {name.rpartition("/")[0] for name in store.files}}
         store.names = lambda folder="", behind="": seen.get(folder, [])  # type: ignore[method-assign]
@@ -819,7 +818,7 @@ def test_a_leader_without_the_archives_key_deletes_nothing_and_uploads_nothing(f
     second.tick(times=3)
     assert store.files == before != {}
     assert str(key.path or '["archive"]["key"]') in second.archiver.problem
-    first.role, first.said = "follower", second.archiver.report(second.view())
+    first.role, first.said = "follower", second.archiver.report(second.view)
     first.tick()
     assert first.archiver.problem == second.archiver.problem
     if fault == "none":

@@ -12,11 +12,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
 
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.divergence import Digests, Divergence, majority
-from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
+from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -34,25 +35,27 @@ class Member:
         self.address = address
         self.digests = Digests()
         self.applied = 0
-        self.suspect: str | None = None
         self.undecided: list[str] = []
-        self.divergence = Divergence(
-            address,
-            self.digests,
-            raft=SimpleNamespace(send=lambda peer, message: cluster.wire.append((address, peer, message))),
-            host=self,
-            file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
-        )
+        self._cluster = cluster
+        self.health = SimpleNamespace(suspect=None, undecided=lambda member, *_: self.undecided.append(member))
+        self.divergence = Divergence(address, self.digests, raft=self, host=self, file_health=self.health)
+
+    @property
+    def view(self) -> RaftView:
+        return self._cluster.view(self.address)
+
+    def send(self, peer: str, message: dict[str, Any]) -> None:
+        self._cluster.wire.append((self.address, peer, message))
 
     def distrust(self, reason: str, _index: int) -> None:
-        self.suspect = reason
+        self.health.suspect = reason
 
     def apply(self, index: int, digest: bytes) -> None:
         self.applied = index
         self.digests.add(index, digest)
 
     def progress(self) -> dict[str, Any]:
-        return {"state": [self.applied, self.digests.get(self.applied)], "suspect": self.suspect}
+        return {"state": [self.applied, self.digests.get(self.applied)], "suspect": self.health.suspect}
 
 
 class Cluster:
@@ -87,18 +90,15 @@ class Cluster:
             told = {member.address: member.progress() for member in present}
             for member in present:
                 heard = {peer: said for peer, said in told.items() if peer != member.address}
-                suspect = member.suspect is not None
-                member.divergence.tick(self.view(member.address), heard, suspect=suspect)
+                member.divergence.tick(Tick(self.view(member.address), heard))
             while self.wire:
                 source, target, message = self.wire.popleft()
                 if target not in self.away:
                     member = self.members[target]
-                    member.divergence.on_message(
-                        source, message, self.view(target), suspect=member.suspect is not None
-                    )
+                    member.divergence.on_message(source, message)
 
     def suspects(self) -> set[str]:
-        return {address for address, member in self.members.items() if member.suspect is not None}
+        return {address for address, member in self.members.items() if member.health.suspect is not None}
 
 
 def test_members_that_agree_are_left_alone() -> None:
@@ -119,7 +119,7 @@ def test_the_majority_decides_also_about_the_leader(leader: str) -> None:
     cluster.apply(3, b=b"wrong")
     cluster.run()
     assert cluster.suspects() == {B}
-    assert cluster.members[B].suspect == "its content after log entry 3 differs from that of a and c"
+    assert cluster.members[B].health.suspect == "its content after log entry 3 differs from that of a and c"
 
 
 def test_a_member_that_lags_is_compared_at_the_entry_where_it_is() -> None:
@@ -175,7 +175,7 @@ def test_what_was_told_before_it_differed_makes_nobody_forget() -> None:
     cluster.apply(3, b=b"wrong")
     cluster.run()
     other = cluster.members[B]
-    other.divergence.tick(cluster.view(B), {A: before}, suspect=False)
+    other.divergence.tick(Tick(cluster.view(B), {A: before}))
     assert list(other.divergence.differs) == [A] and other.undecided == [A]
 
 
@@ -206,20 +206,20 @@ def test_an_accusation_of_before_a_resync_is_not_believed() -> None:
     member = cluster.members[B]
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"right 2", "reason": "it differs"}
     member.digests.clear()
-    member.divergence.on_message(A, message, cluster.view(B), suspect=False)
-    assert member.suspect is None
+    member.divergence.on_message(A, message)
+    assert member.health.suspect is None
     member.apply(2, b"right 2")
-    member.divergence.on_message(A, message, cluster.view(B), suspect=False)
-    assert member.suspect is None
+    member.divergence.on_message(A, message)
+    assert member.health.suspect is None
 
 
 def test_only_the_leader_is_believed() -> None:
     cluster = Cluster("abc")
     cluster.apply(2)
     message = {"type": "node.diverged_accuse", "index": 2, "digest": b"other", "reason": "it differs"}
-    cluster.members[B].divergence.on_message(C, message, cluster.view(B), suspect=False)
+    cluster.members[B].divergence.on_message(C, message)
     assert cluster.suspects() == set()
-    cluster.members[B].divergence.on_message(A, message, cluster.view(B), suspect=False)
+    cluster.members[B].divergence.on_message(A, message)
     assert cluster.suspects() == {B}
 
 
@@ -235,7 +235,7 @@ def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_su
     since = {address: rng.randrange(2, 60) for address in wrong}
     for index in range(2, 80):
         for address, member in cluster.members.items():
-            if address in cluster.away or member.suspect is not None or rng.random() < 0.3:
+            if address in cluster.away or member.health.suspect is not None or rng.random() < 0.3:
                 continue
             while member.applied < index:
                 at = max(member.applied + 1, 2)
@@ -251,7 +251,7 @@ def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_su
     sound = [address for address in everybody if address not in wrong]
     cluster.leader = rng.choice(sound)
     for address, member in cluster.members.items():
-        while member.suspect is None and member.applied < 100:
+        while member.health.suspect is None and member.applied < 100:
             at = member.applied + 1
             member.apply(at, b"wrong %s" % address.encode() if address in wrong else b"right %d" % at)
     cluster.run(10)

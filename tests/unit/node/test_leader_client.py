@@ -21,7 +21,7 @@ from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
 from django_raftsqlite.node.cluster.staleness import Staleness
 from django_raftsqlite.node.exactly_once import Origin
-from django_raftsqlite.node.messages import Message
+from django_raftsqlite.node.messages.members import Message
 from django_raftsqlite.node.requests import PendingRequest, Request, Requests
 from django_raftsqlite.node.telemetry.clocks import Clocks, DeadlineClock, LogTime
 from django_raftsqlite.node.threads import Applied
@@ -164,7 +164,7 @@ class Cluster:
             self.settle()
 
     def receive(self, target: str, source: str, message: Message) -> None:
-        self.cores[target].on_message(source, message)
+        self.cores[target]._handle(source, message)
         self.settle()
 
     def submit(self, address: str, *attempts: PendingRequest) -> None:
@@ -200,7 +200,7 @@ class Cluster:
             said = [sent for sent in self.wire if sent[2]["type"] == "node.told"]
             self.wire = deque(sent for sent in self.wire if sent not in said)
             for source, target, message in said:
-                self.receive(target, source, message)
+                self.on_message(target, source, message)
 
     def refresh(self) -> None:
         for address in MEMBERS:
@@ -212,7 +212,7 @@ class Cluster:
         self.call()
         while self.wire:
             source, target, message = self.wire.popleft()
-            self.receive(target, source, message)
+            self.on_message(target, source, message)
             self.call()
 
     def request(
@@ -289,7 +289,7 @@ def test_what_comes_at_once_shares_an_entry() -> None:
     cluster.submit("n2", *(cluster.request("n2", payload) for payload in (b"c", b"d")))
     assert cluster.payloads() == [[b"a", b"b"]]
     for source, target, message in [*cluster.wire]:
-        cluster.cores[target].on_message(source, message)
+        cluster.cores[target]._handle(source, message)
     cluster.commit_all()
     assert cluster.payloads() == [[b"a", b"b"], [b"c", b"d"]]
 
@@ -377,7 +377,7 @@ def test_a_refusal_is_definite_only_for_a_request_that_was_sent_once() -> None:
         cluster.submit("n2", request)
     twice.sent = 2
     for request in (once, twice):
-        cluster.receive(
+        cluster.on_message(
             "n2",
             "n1",
             {"type": "node.refused", "subject": request.id.to_bytes(), "reason": "locked", "text": "locked"},
@@ -400,7 +400,7 @@ def test_a_grant_that_comes_too_late_is_given_back() -> None:
     cluster.elect("n1")
     turn = cluster.take("n2", "first")
     source, target, message = cluster.wire.popleft()
-    cluster.receive(target, source, message)  # granted, on its way
+    cluster.on_message(target, source, message)  # granted, on its way
     cluster.turns["n2"].leave(turn)
     cluster.deliver()
     assert cluster.cores["n1"].leader.sequencer.holder is None
@@ -451,7 +451,7 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
         while cluster.wire:
             source, target, message = cluster.wire.popleft()
             said.append(message["type"])
-            cluster.receive(target, source, message)
+            cluster.on_message(target, source, message)
             cluster.call()
         assert "node.wanted" in said
         assert ("node.touch" in said) == nowait
@@ -472,11 +472,11 @@ def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent
     turn = cluster.take_granted("n2", "first")
     cluster.take("n3", "second")
     source, target, message = cluster.wire.popleft()
-    cluster.receive(target, source, message)  # the leader asks n2
+    cluster.on_message(target, source, message)  # the leader asks n2
     send_commit(cluster, "n2", turn)
     while cluster.wire:
         source, target, message = cluster.wire.popleft()
-        cluster.receive(target, source, message)
+        cluster.on_message(target, source, message)
     cluster.deliver()
     assert cluster.payloads() == [[b"commit"]]
 
@@ -715,12 +715,12 @@ def test_a_lease_that_a_former_leader_granted_is_none() -> None:
     turn = cluster.take("n2", "first")
     (claim,) = cluster.wire
     cluster.wire.clear()
-    cluster.receive("n1", "n2", claim[2])
+    cluster.on_message("n1", "n2", claim[2])
     (granted,) = cluster.wire
     assert granted[2]["type"] == "node.granted"
     cluster.wire.clear()
     cluster.elect("n3")
-    cluster.receive("n2", "n1", granted[2])
+    cluster.on_message("n2", "n1", granted[2])
     assert not turn.decided
     cluster.deliver()
     assert turn.wait(0) == 0, "the present one has granted it"
@@ -860,7 +860,7 @@ def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
 def refuse(cluster: Cluster, address: str, subject: bytes) -> None:
     """The leader's refusal arrives at ``address``."""
     message = {"type": "node.refused", "subject": subject, "reason": "locked", "text": "locked"}
-    cluster.receive(address, cluster.leader or "", message)
+    cluster.on_message(address, cluster.leader or "", message)
 
 
 def test_a_request_that_an_earlier_host_sent_is_never_refused_for_sure() -> None:
@@ -1023,17 +1023,17 @@ def test_a_member_is_willing_to_lead_when_it_said_so_in_this_session_and_lately(
     reports = cluster.reports["n1"]
     assert reports.willing() == frozenset(), "nobody has said anything"
     for peer, told in (("n2", {"reluctant": False, "failed": None}), ("n3", {"reluctant": True, "failed": None})):
-        reports.receive(peer, told)
+        reports.on_message(peer, told)
     assert reports.willing() == {"n2"}
-    reports.receive("n2", {"reluctant": False, "failed": "its disk is full"})
+    reports.on_message("n2", {"reluctant": False, "failed": "its disk is full"})
     assert reports.willing() == frozenset()
-    reports.receive("n2", {"reluctant": False, "failed": None})
+    reports.on_message("n2", {"reluctant": False, "failed": None})
     cluster.cut = {frozenset(("n1", "n2"))}
     cluster.refresh()
     cluster.cut.clear()
     cluster.refresh()
     assert reports.willing() == frozenset(), "another process may host it now"
-    reports.receive("n2", {"reluctant": False, "failed": None})
+    reports.on_message("n2", {"reluctant": False, "failed": None})
     cluster.now += 10
     assert reports.willing() == frozenset(), "it has not been heard of for long"
 
@@ -1044,12 +1044,12 @@ def test_who_cannot_apply_an_entry_leaves_leading_to_whoever_has_got_past_it() -
     cluster.elect("n1")
     cluster.deliver()
     reports = cluster.reports["n1"]
-    reports.receive("n2", {"reluctant": False, "applied": 9, "stuck": "no room"})
-    reports.receive("n3", {"reluctant": True, "applied": 3})
+    reports.on_message("n2", {"reluctant": False, "applied": 9, "stuck": "no room"})
+    reports.on_message("n3", {"reluctant": True, "applied": 3})
     assert reports.willing() == frozenset()
     cluster.health["n1"].set_stuck("no room", 10)
     assert reports.willing() == {"n3"}
-    reports.receive("n2", {"reluctant": False, "applied": 10, "stuck": "no room"})
+    reports.on_message("n2", {"reluctant": False, "applied": 10, "stuck": "no room"})
     assert reports.willing() == {"n2", "n3"}
     cluster.health["n1"].set_stuck(None)
     assert reports.willing() == frozenset()
@@ -1122,7 +1122,7 @@ def test_what_a_leader_says_of_itself_counts_for_a_moment() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     for source in ("n1", "n3"):
-        cluster.reports["n2"].receive(source, {"applying": {"statement": source}})
+        cluster.reports["n2"].on_message(source, {"applying": {"statement": source}})
     assert cluster.reports["n2"].of_leader().get("applying") == {"statement": "n1"}
     cluster.now += 2
     assert cluster.reports["n2"].of_leader().get("applying") is None

@@ -19,7 +19,7 @@ from django_raftsqlite.node.cluster.lease import (
     TurnDenied,
     take_turn,
 )
-from django_raftsqlite.node.messages import Host
+from django_raftsqlite.node.interfaces import Host
 from django_raftsqlite.node.threads import Applied
 from tests.support.clocks import set_time
 

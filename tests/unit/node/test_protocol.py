@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.node.protocol import Protocol, describe_blockers
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
@@ -43,7 +44,7 @@ class Leader:
 
     def tick(self, role: str = "leader", term: int = 1, *, established: bool = True) -> list[int]:
         view = RaftView(role, term, "a:1", 1, 1, frozenset(self.heard), {}, established=established)
-        self.protocol.tick(view)
+        self.protocol.tick(Tick(view, {}))
         return self.raised
 
     def hear(self, **speaks: int | None) -> None:

@@ -21,7 +21,7 @@ from django_raftsqlite.node.log.snapshot_source import (
     SnapshotSource,
 )
 from django_raftsqlite.node.log.snapshot_target import SOURCE_TIMEOUT_SECONDS, SnapshotTarget
-from django_raftsqlite.node.messages import Message
+from django_raftsqlite.node.messages.members import Message
 from django_raftsqlite.node.threads import Worker
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.sqlite.file.copying import Copied, Layout, NoSpace

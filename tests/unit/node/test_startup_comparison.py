@@ -15,6 +15,7 @@ from django_raftsqlite.node.integrity.startup_comparison import (
     StartupComparison,
 )
 from django_raftsqlite.node.integrity.verification import Verification
+from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
@@ -62,7 +63,7 @@ class Node:
         }
         if "a" in told:
             self.verification.latest = {**told.pop("a")["verified"], "index": 7}
-        self.doubt.tick(self.view, told)
+        self.doubt.tick(Tick(self.view, told))
 
 
 def test_a_verification_is_ordered_until_one_begins() -> None:
@@ -137,7 +138,7 @@ def test_neither_the_leader_nor_raft_verify_compares_results_at_different_log_in
     results["a"] |= {"index": 7, "digest": b"later"}
     verification = Verification("a", node, None, None, name="db")
     verification.latest = results["a"]
-    verification.tick(replace(node.view, role="leader"), {name: {"verified": results[name]} for name in "bc"})
+    verification.tick(Tick(replace(node.view, role="leader"), {name: {"verified": results[name]} for name in "bc"}))
     assert node.accused == []
     members = [{"address": name, "reachable": True, "verified": each} for name, each in results.items()]
     assert outcome_of("1", members).status == 2

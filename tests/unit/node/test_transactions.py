@@ -9,7 +9,7 @@ import pytest
 from django_raftsqlite.node.api import Author, Ended, Moved
 from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn
 from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
-from django_raftsqlite.node.messages import Host
+from django_raftsqlite.node.interfaces import Host
 from django_raftsqlite.node.rows.lock_client import LockClient
 
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import Any, Literal, NamedTuple, TypedDict
+from typing import Any, NamedTuple
 
-from ..sqlite.entry import RowLock
-from ..sqlite.lock_modes import EVERYTHING
+from ...sqlite.entry import RowLock
+from ...sqlite.lock_modes import EVERYTHING
 
 MAX_LOCKS = 2000
 """The most locks in one message. The lock manager runs on the thread that sends heartbeats."""
@@ -196,36 +196,6 @@ class Wait(NamedTuple):
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Wait:
         return cls._make(_typed(fields, [str, str, str, int]))
-
-
-class RowsCall(TypedDict):
-    """A node's request to the leader."""
-
-    type: Literal["node.rows_call"]
-    call: LockCall
-
-
-class RowsAnswer(TypedDict):
-    """The leader's answer, or its notice that an owner has lost its locks."""
-
-    type: Literal["node.rows_answer"]
-    owner: str
-    answer: LockAnswer
-
-
-class RowsRenewal(TypedDict):
-    """A node's notice that some owners are alive, and that an operator has ended others."""
-
-    type: Literal["node.rows_renewal"]
-    owners: list[str]
-    ended: list[str]
-
-
-class RowsHint(TypedDict):
-    """The leader's older locks, encoded, which a follower keeps in case it is elected."""
-
-    type: Literal["node.rows_hint"]
-    hint: bytes
 
 
 def _typed(fields: Sequence[Any], types: list[type]) -> Sequence[Any]:

@@ -1,9 +1,9 @@
-"""The type of messages between members, and the interfaces through which a node's parts call Raft and the node."""
+"""The interfaces between a hosted node, its parts and Raft."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ..raft.config import RaftView
 from ..sqlite.determinism.connections import Snapshot
@@ -11,78 +11,32 @@ from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
-from .lock_messages import Wait
-from .status_types import ApplyingStatus, ReleaseStatus
+from .messages.members import MemberReport, Message
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
     from .cluster.lease import Turn
 
-Message = dict[str, Any]
 Outcomes = list[tuple[RequestId, Outcome]]
 
 
-TurnsReport = tuple[float, int, str, str]
-"""A node's share of the last minute with the turn, its waiters, and its holder's id and first written table."""
+class Tick(NamedTuple):
+    """The state at the start of a tick: this member's view of the cluster, and the other members' recent reports."""
+
+    view: RaftView
+    reports: Mapping[str, MemberReport]
 
 
-class MemberReport(TypedDict, total=False):
-    """The state that a member sends to the other members twice a second.
+class Part:
+    """A component of a hosted node, which the loop thread calls. It gets the messages that begin with ``prefix``."""
 
-    Every key is optional, because the previous release may send fewer keys. Unknown keys are ignored.
-    """
+    prefix: str | None = None
 
-    # The database
-    applied: int
-    version: int
-    digest: str
-    state: Sequence[Any]  # a log index, and the digest at that index
-    verified: dict[str, Any] | None  # the result of the latest verification
-    compared: Sequence[Any] | None  # a log index, and the hash of a suspect file that was brought to that index
-    log_time: int
+    def tick(self, tick: Tick, /) -> None:
+        """Do the periodic work."""
 
-    # Problems, each with its explanation
-    failed: str | None
-    suspect: str | None
-    stuck: str | None
-    touched: str | None  # another program had the file open
-    abort: Sequence[Any] | None  # the fields of a BlockedEntry
-
-    # Work in progress
-    applying: ApplyingStatus | None
-    turn: str | None  # the description of the transaction that has the turn
-    turns: TurnsReport
-    transactions: list[tuple[Any, ...]]
-    row_waits: list[Wait]  # from the leader
-    prepared: int  # the last long entry that the member has executed up to its COMMIT
-    read_wait: float | None  # the seconds that a current read usually waits if no lease answers it
-
-    # Copies, backups and disks
-    wants: int | None  # the lowest log index of a copy that the member requests
-    receiving: dict[str, Any] | None
-    lacking: list[str]  # from the leader: the members that need a copy before any entry can be committed
-    archive: dict[str, Any] | None
-    backup: Any
-    log_bytes: int
-    space: dict[str, int]
-
-    # The choice of a leader
-    reluctant: bool
-    short_lived: bool
-    priority: int
-    zone: str
-    paused: float | None  # the seconds for which priorities remain paused
-    reaches: list[str]
-
-    # Versions
-    speaks: int  # the newest protocol version that the member supports
-    package: str
-    sqlite: str
-    release: ReleaseStatus | None  # of the project
-
-    # Added by the receiver: its monotonic time and its commit index when the report arrived
-    heard: float
-    commit: int
+    def on_message(self, peer: str, message: Any) -> None:
+        """Handle a member's message. Raise KeyError, TypeError or ValueError if it is malformed."""
 
 
 class RaftPort(Protocol):
