@@ -296,10 +296,8 @@ class Executor:
         is_plain = classified.keyword == "SELECT" and not (
             classified.for_update or transaction.policy.reads_take_turn
         )
-        if is_plain and not reader.private:
-            self._freshen()
-            if transaction.is_unaffected(sql):
-                return self._select(self._readers.current(), sql, parameters, classified)
+        if is_plain and not reader.private and transaction.is_unaffected(sql):
+            return self._select(self._readers.current(), sql, parameters, classified)
         self.functions.check_locked_read(sql)
         transaction.write(self._pragmas, reason=sql)
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))

@@ -117,7 +117,10 @@ class ReadCommittedTransaction(CooperativeTransaction):
         return self._steps_aside_soon and self._has_lock_manager() and not self._must_stay()
 
     def is_unaffected(self, sql: str) -> bool:
-        """Return whether a SELECT cannot depend on the write set, and so may run on a reader."""
+        """Return whether a SELECT cannot depend on the write set, and if so, wait until it may run on a reader."""
+        if self._local_reads.candidate(sql) is None:
+            return False
+        self._freshen(locks=False)
         return self._local_reads.is_unaffected(sql, self._readers.idle().connection, self._lineage)
 
     def check(self) -> None:

@@ -54,13 +54,13 @@ class LocalReads:
 
     def is_unaffected(self, sql: str, reader: Connection, lineage: bytes | None) -> bool:
         """Return whether the writes cannot affect a SELECT of the newest state, which must have this lineage."""
-        if (select := self._candidate(sql)) is None:
+        if (select := self.candidate(sql)) is None:
             return False
         base, _, definitions = read_place(reader)
         schema = self._schema(reader, definitions) if base.lineage == lineage else None
         return schema is not None and self._is_out_of_reach(select, schema)
 
-    def _candidate(self, sql: str) -> _Select | None:
+    def candidate(self, sql: str) -> _Select | None:
         if self._written is None or len(sql) > _LONGEST_SQL:
             return None
         select = _select(sql)
@@ -68,7 +68,7 @@ class LocalReads:
 
     def read(self, statement: Statement, base: Base) -> Result | None:
         """Return the result that a SELECT has in a session with this base, or None if scratch must give it."""
-        if (select := self._candidate(statement.sql)) is None or monotonic() < select.on_scratch_until:
+        if (select := self.candidate(statement.sql)) is None or monotonic() < select.on_scratch_until:
             return None
         try:
             reader, is_clean = self._pool.acquire(), False

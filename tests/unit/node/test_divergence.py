@@ -12,11 +12,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
 
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.integrity.divergence import Digests, Divergence, majority
+from django_raftsqlite.node.integrity.suspect import NAME, SuspectMarker
 from django_raftsqlite.node.interfaces import Tick
 from django_raftsqlite.raft.config import RaftView
 from django_raftsqlite.raft.members import Members
