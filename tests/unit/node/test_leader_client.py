@@ -200,7 +200,7 @@ class Cluster:
             said = [sent for sent in self.wire if sent[2]["type"] == "node.told"]
             self.wire = deque(sent for sent in self.wire if sent not in said)
             for source, target, message in said:
-                self.on_message(target, source, message)
+                self.receive(target, source, message)
 
     def refresh(self) -> None:
         for address in MEMBERS:
@@ -212,7 +212,7 @@ class Cluster:
         self.call()
         while self.wire:
             source, target, message = self.wire.popleft()
-            self.on_message(target, source, message)
+            self.receive(target, source, message)
             self.call()
 
     def request(
@@ -377,7 +377,7 @@ def test_a_refusal_is_definite_only_for_a_request_that_was_sent_once() -> None:
         cluster.submit("n2", request)
     twice.sent = 2
     for request in (once, twice):
-        cluster.on_message(
+        cluster.receive(
             "n2",
             "n1",
             {"type": "node.refused", "subject": request.id.to_bytes(), "reason": "locked", "text": "locked"},
@@ -400,7 +400,7 @@ def test_a_grant_that_comes_too_late_is_given_back() -> None:
     cluster.elect("n1")
     turn = cluster.take("n2", "first")
     source, target, message = cluster.wire.popleft()
-    cluster.on_message(target, source, message)  # granted, on its way
+    cluster.receive(target, source, message)  # granted, on its way
     cluster.turns["n2"].leave(turn)
     cluster.deliver()
     assert cluster.cores["n1"].leader.sequencer.holder is None
@@ -451,7 +451,7 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
         while cluster.wire:
             source, target, message = cluster.wire.popleft()
             said.append(message["type"])
-            cluster.on_message(target, source, message)
+            cluster.receive(target, source, message)
             cluster.call()
         assert "node.wanted" in said
         assert ("node.touch" in said) == nowait
@@ -472,11 +472,11 @@ def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent
     turn = cluster.take_granted("n2", "first")
     cluster.take("n3", "second")
     source, target, message = cluster.wire.popleft()
-    cluster.on_message(target, source, message)  # the leader asks n2
+    cluster.receive(target, source, message)  # the leader asks n2
     send_commit(cluster, "n2", turn)
     while cluster.wire:
         source, target, message = cluster.wire.popleft()
-        cluster.on_message(target, source, message)
+        cluster.receive(target, source, message)
     cluster.deliver()
     assert cluster.payloads() == [[b"commit"]]
 
@@ -715,12 +715,12 @@ def test_a_lease_that_a_former_leader_granted_is_none() -> None:
     turn = cluster.take("n2", "first")
     (claim,) = cluster.wire
     cluster.wire.clear()
-    cluster.on_message("n1", "n2", claim[2])
+    cluster.receive("n1", "n2", claim[2])
     (granted,) = cluster.wire
     assert granted[2]["type"] == "node.granted"
     cluster.wire.clear()
     cluster.elect("n3")
-    cluster.on_message("n2", "n1", granted[2])
+    cluster.receive("n2", "n1", granted[2])
     assert not turn.decided
     cluster.deliver()
     assert turn.wait(0) == 0, "the present one has granted it"
@@ -860,7 +860,7 @@ def test_a_failed_node_refuses_what_was_surely_not_sent() -> None:
 def refuse(cluster: Cluster, address: str, subject: bytes) -> None:
     """The leader's refusal arrives at ``address``."""
     message = {"type": "node.refused", "subject": subject, "reason": "locked", "text": "locked"}
-    cluster.on_message(address, cluster.leader or "", message)
+    cluster.receive(address, cluster.leader or "", message)
 
 
 def test_a_request_that_an_earlier_host_sent_is_never_refused_for_sure() -> None:
