@@ -275,6 +275,22 @@ def make(
     return _with_leases(scenario) if leases else scenario
 
 
+def for_lock_manager(seed: int) -> Scenario:
+    """Return a short run of the shop, with new and deposed leaders, resent requests, stalls and restores."""
+    chance = random.Random(f"lock manager {seed}")
+    restores = chance.random() < 0.15
+    faults = [Fault(0.1, "back_up", -1), Fault(round(chance.uniform(0.5, 1.2), 4), "restore", -1)] * restores
+    kinds = ["transfer", "kill", "exit", "block_isolate", "isolate", "reset", "stall", "freeze", "kill_guest"]
+    for kind in chance.choices(kinds, [3, 2, 1, 2, 1, 2, 2, 1, 1], k=chance.choice([2, 3, 4])):
+        when, amount = round(chance.uniform(0.2, 1.2), 4), round(chance.random(), 4)
+        who, lasts = chance.choice([-1, -1, -1, 0, 1, 2]), chance.choices([0.1, 1.2, 4.5], [6, 6, 1])[0]
+        faults.append(Fault(when, kind, who, chance.randrange(3), amount, lasts))
+        if kind == "transfer" and chance.random() < 0.5:
+            faults.append(Fault(round(when + chance.uniform(0.02, 0.2), 4), "transfer", -1))
+    faults.sort(key=lambda fault: fault.at)
+    return Scenario(seed, 3, 1.5, (0.001, 0.01), tuple(faults), 1, 1, 1, restores=restores, shop=True)
+
+
 def _with_leases(scenario: Scenario) -> Scenario:
     """Add readers under read leases, in guests too, long entries, and faults that are over before a lease is.
 
