@@ -191,7 +191,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 if nowait:
                     raise LeaseTimeout(f"database is locked (NOWAIT): {blocked}") from None
                 self._yield_to_wait(blocked)
-                run.wait_for(blocked.locks)
+                run.wait_for(blocked.locks, self._applied)
             except (Moved, LeaseLost, HostLost) as cause:
                 self._recover(cause)
         if isinstance(run.outcome, Result) and (writes or run.needed):

@@ -14,7 +14,9 @@ from django_raftsqlite.node.rows import lock_table
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import ignored_locks
 
+from .scenario import for_lock_manager
 from .scripted import scripted
+from .simulation import run
 from .test_row_locks import COUNT, CREATE, FIRST, LOCK_FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, results
 from .world import Violation
 
@@ -224,3 +226,24 @@ def test_a_locking_statement_on_a_lagging_node_sees_every_acknowledged_write(bef
     with scripted() as cluster, mock.patch.object(cluster.third, "apply_seconds", lambda: 0.3):
         cluster.do(cluster.first, atomic(cluster, before))
         assert cluster.do(cluster.third, act).result == rows
+
+
+def test_a_crowd_passes_a_row_that_was_deleted_during_its_wait():
+    with scripted() as cluster:
+        hold(cluster, cluster.second, "DELETE FROM account WHERE id = 0", 1.0)
+        crowd = [cluster.begin(cluster.third, atomic(cluster, FIRST, 3.0)) for _ in range(12)]
+        assert results(cluster, *crowd) == [[]] * 12 and max(each.seconds for each in crowd) < 5
+
+
+def test_a_statement_whose_row_was_deleted_does_not_wait_for_that_rows_new_unique_value():
+    with scripted(shop=True) as cluster:
+        cluster.do(cluster.first, atomic(cluster, "INSERT INTO tag VALUES (1, 'old')"))
+        hold(cluster, cluster.second, "INSERT INTO tag VALUES (2, 'new')", 4.0)
+        hold(cluster, cluster.second, "DELETE FROM tag", 0.5)
+        renamed = cluster.do(cluster.third, atomic(cluster, "UPDATE tag SET name = 'new' WHERE id = 1 RETURNING id"))
+        assert renamed.result == [] and renamed.seconds < 1
+
+
+@pytest.mark.parametrize("seed", [2, 22, 49])
+def test_a_resent_commit_of_the_write_leases_holder_costs_nobody_a_row_lock(seed):
+    assert run(for_lock_manager(seed)).violation is None

@@ -159,6 +159,7 @@ class RowLocks:
     ) -> LockAnswer:
         """Take some locks in their order, and then some ``ids``. ``on_wait`` is called before a long wait.
 
+        If the floor is above a given ``applied``, some may be missing, since the statement must run again.
         Raises RowLocked, LeaseTimeout, TransactionConflict, Ended, Unavailable and HostLost.
         """
         asked = wanted = self.missing(locks)
@@ -170,6 +171,8 @@ class RowLocks:
             if answer.reply is Reply.LOCKED:
                 raise RowLocked(wanted, answer.text)
             floor = max(floor, answer.floor)
+            if answer.locks:
+                break
         if self._lease:
             self._unreported += self._hold(wanted)
         return answer if floor == answer.floor else answer._replace(floor=floor)
@@ -387,7 +390,7 @@ class RowLocks:
         return answer.text == EXPIRED and not self._held
 
     def _accept(self, call: LockCall, answer: LockAnswer, *, is_held: bool) -> bool:
-        locks = list(call.locks)
+        locks = list(answer.locks if answer.locks and call.action is Action.WAIT else call.locks)
         if call.action is Action.SKIP:
             examined = _examined(locks, call.groups, call.limit, answer)
             locks = [lock for group, obstacle in examined if obstacle is None for lock in group]

@@ -102,17 +102,17 @@ class LockingStatement:
         if footprint is not None and footprint.candidates is not None:
             return self._choose(footprint, footprint.candidates, applied)
         try:
-            return not self.needed or self.wait_for(self.needed) <= applied
+            return not self.needed or self.wait_for(self.needed, applied) <= applied
         except RowLocked as blocked:
             if used := self.provisional_ids():  # others may get these ids during the wait
                 kept = (lock for lock in blocked.locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
                 blocked.locks = [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
             raise
 
-    def wait_for(self, locks: Sequence[RowLock]) -> int:
+    def wait_for(self, locks: Sequence[RowLock], applied: int) -> int:
         """Take some locks of the last run, and return their floor."""
         self._free_unmatched()
-        answer = self._locks.acquire(locks, self._action)
+        answer = self._locks.acquire(locks, self._action, applied=applied)
         # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
         self._frees = self._frees and not answer.is_crowded
         return answer.floor
@@ -163,7 +163,7 @@ class LockingStatement:
 
     def finish(self) -> None:
         """Free the locks that the last run does not need. A failed statement needs none."""
-        if isinstance(self.outcome, StatementError):
+        if isinstance(self.outcome, StatementError) or not self.needed:
             self._locks.reduce(self._locks.statement_mark)
         else:
             self._free_unmatched()

@@ -45,7 +45,7 @@ class Action(IntEnum):
     """What a request asks of the lock manager."""
 
     WAIT = 0
-    """Grant the locks in their order, and then the ids."""
+    """Grant the locks in their order, then the ids. Rather than wait with an outdated row, list the granted ones."""
     DRAIN = 1
     """The same for a migration, which lets new transactions pass while old ones take long."""
     NOWAIT = 2

@@ -158,7 +158,11 @@ class LockManager:
     def _lock_in_order(self, holder: Holder, call: LockCall) -> None:
         for lock in islice(call.locks, holder.position, None):
             if self._first_obstacle(holder, [lock]):
-                self._wait_for(holder, lock)
+                had = call.locks[: holder.position]
+                if 0 < call.applied < max(map(self.table.last_write, had), default=0):
+                    self._grant(holder, had, locks=had)  # the statement may no longer need the others
+                else:
+                    self._wait_for(holder, lock)
                 return
             self._add(holder, lock)
             holder.position += 1
