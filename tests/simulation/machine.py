@@ -358,9 +358,8 @@ class Machine:
 
         def leave() -> None:
             host.end_turns()
-            if self.simulation.scenario.leases:
-                host._driver.call(host._health.stop, "the process exits")
-                self.world.sleep(0.001)
+            host._driver.call(host._health.stop, "the process exits")
+            self.world.sleep(0.001)
             deadline = self.world.now + STOP_TIMEOUT_SECONDS * (host.view.role == "leader")
             while self.world.now < deadline and host._driver._successor_is_missing:
                 self.hand_over()

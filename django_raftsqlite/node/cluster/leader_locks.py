@@ -13,7 +13,7 @@ from ...sqlite.entry import Item, ItemKind
 from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.replay.write_sets import lock_state_item
 from ..interfaces import Host, RaftPort
-from ..messages.locks import Access, LockCall, Reply
+from ..messages.locks import LockCall, Reply
 from ..messages.members import FromLeader, Resent, RowsAnswer, RowsCall, RowsHint, RowsRenewal
 from ..rows.hints import HintFile, encode_hints
 from ..rows.lock_manager import LockManager
@@ -45,7 +45,6 @@ class LeaderLocks:
         self._hint_file = hint_file
         self.manager = LockManager(0, 0, 0)
         self._unreported: set[str] = set()
-        self._may_grant = False
         self._lineage = b""
         self._ticked = self._hinted = -inf
         self._informed: frozenset[str] = frozenset()  # the members that have the newest hint
@@ -139,8 +138,7 @@ class LeaderLocks:
     def follow_lease(self, *, may_grant: bool) -> None:
         """Let the lock manager grant locks unless the write lease is in use, and queue the items that it needs."""
         manager, sequencer, holder = self.manager, self._sequencer, self._sequencer.holder
-        self._may_grant = may_grant
-        manager.set_lease(holder.id if holder else None, is_open=may_grant and not sequencer.lease_is_used)
+        manager.set_lease(holder.id if holder else None, is_open=not sequencer.lease_is_used, knows_all=may_grant)
         if manager.revoked or (holder is not None and manager.awaits_lease):
             sequencer.submit(Write(_WANTED, _PLACEHOLDER, False, "", inf))
 
@@ -160,7 +158,7 @@ class LeaderLocks:
                 items += [lock_state_item(manager.take_revoked(), counters)] if counters or manager.revoked else []
             elif write.access is None:
                 items.append(write.item)
-            elif write.item.kind is ItemKind.RESTORE or self._admits(write.access):
+            elif write.item.kind is ItemKind.RESTORE or manager.admits(write.access):
                 if manager.counters and (counters := manager.take_counters(write.access.locks)):
                     items.append(lock_state_item([], counters))
                     manager.last_index += write.solo  # which then needs another entry
@@ -172,7 +170,3 @@ class LeaderLocks:
         if not items:
             manager.last_index = before
         return items
-
-    def _admits(self, access: Access) -> bool:
-        # A COMMIT that met locks under an earlier leader would count as having had their rows if it came first.
-        return (self._may_grant or access.term in {0, self.manager.term}) and self.manager.admits(access)

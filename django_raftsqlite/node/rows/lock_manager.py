@@ -76,7 +76,7 @@ class LockManager:
         self._deferred: dict[Holder, None] = {}
         self._drains: dict[Holder, _Drain] = {}
         self._places = count()
-        self._is_open = False
+        self._is_open = self._knows_all = False
         self._lease: bytes | None = None
         self._catching_up: list[Holder] = []
         self._catches_up_until = self._searched = 0.0
@@ -134,7 +134,7 @@ class LockManager:
         asks_for_more = holder.position < len(call.locks) or bool(call.ids)
         may_lock = self._is_open or call.lease == self._lease
         if call.action is Action.LIST:
-            if call.lease == self._lease and self.counters:  # scratch takes its ids from the stored counters
+            if not self._knows_all or (call.lease == self._lease and self.counters):  # those must be stored first
                 self._wait(holder, None, self._deferred)
             else:
                 awaited = (RowLock(*row, LOCKED) for row in self._queues)
@@ -232,7 +232,7 @@ class LockManager:
         holder.call, holder.answer = None, self._send(holder, reply, holder.number, **fields)
 
     def _send(self, holder: Holder, reply: Reply, number: int, **fields: Any) -> LockAnswer:
-        answer = LockAnswer(reply, number, self.term, is_idle=not self.table.holders, **fields)
+        answer = LockAnswer(reply, number, self.term, is_idle=self._knows_all and not self.table.holders, **fields)
         self.answers.append((holder.source, holder.owner.name, answer))
         return answer
 
@@ -310,13 +310,14 @@ class LockManager:
 
     # ---- the write lease
 
-    def set_lease(self, lease: bytes | None, *, is_open: bool) -> None:
-        """Grant new locks to everybody, or only to the holder of the write lease, and serve those who may go on."""
-        if (lease, is_open) != (self._lease, self._is_open):
+    def set_lease(self, lease: bytes | None, *, is_open: bool, knows_all: bool = True) -> None:
+        """Grant new locks to everybody once the leader ``knows_all`` reports, or only to the write lease's holder."""
+        is_open = is_open and knows_all
+        if (lease, is_open, knows_all) != (self._lease, self._is_open, self._knows_all):
             if is_open and self._deferred:
                 self._catching_up = list(self._deferred)
                 self._catches_up_until = self.now + min(self.now - self._catching_up[0].active, CATCH_UP_SECONDS)
-            self._lease, self._is_open = lease, is_open
+            self._lease, self._is_open, self._knows_all = lease, is_open, knows_all
             self._resume()
 
     def _resume(self) -> None:
@@ -343,6 +344,8 @@ class LockManager:
         holder = self._holders.get(access.owner)
         if access.number and (holder is None or not holder.is_confirmed or access.number <= holder.number):
             return False
+        if not self._knows_all and access.term not in {0, self.term}:
+            return False  # it would count as having had the rows that are about to be reported
         others = self.table.grants - (holder.grants if holder else 0)
         if not self.table.holders or (access.term, access.others) == (self.term, others):
             return True
