@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.support import setups
 
+from .crowds import compare_crowd
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
 from .schedules import run_busy_schedule, run_schedule
@@ -37,7 +38,7 @@ def main() -> int:
         for seed in options.seed or range(options.start, options.start + options.seeds):
             trace = (run_busy_schedule if options.busy and not options.twice else run_schedule)(tested, seed)
             try:
-                differences = compare(trace, postgresql, seed)
+                differences = (compare_crowd if options.crowd else compare)(trace, postgresql, seed)
             except Unexplained as error:
                 differences = ["unexplained"]
                 print(error)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import re
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -19,6 +20,8 @@ from django.core.exceptions import ObjectDoesNotExist
 from django.db import Error, IntegrityError, connection, transaction
 
 from django_raftsqlite import LeaseTimeout, TransactionConflict
+from django_raftsqlite.dbapi.locking.owner import RowLocks
+from django_raftsqlite.dbapi.locking.statements import LockingStatement
 from tests.support.row_locks import ask_manager
 
 DEADLOCK = "deadlock"
@@ -54,6 +57,19 @@ class Report:
     verb: str
     in_transaction: bool
     sql: str = field(compare=False)
+    ran_at: float = field(compare=False)  # when the last statement took effect
+
+
+_latest = threading.local()
+
+
+def _timed(method: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        result = method(*arguments, **options)
+        _latest.ran_at = time.monotonic()
+        return result
+
+    return call
 
 
 class RolledBack(Exception):
@@ -73,6 +89,7 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
     )
     django.setup()
+    LockingStatement.lock, RowLocks.access = _timed(LockingStatement.lock), _timed(RowLocks.access)
     logging.getLogger("django_raftsqlite.statements").disabled = True  # the schedules keep writers waiting on purpose
     threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
     for thread in threads:
@@ -224,12 +241,16 @@ class Client:
 
     def _pause(self, sql: str) -> None:
         self._pipe.send(self._report(sql))
-        self._pipe.recv()
+        error, _latest.ran_at = self._pipe.recv(), time.monotonic()
+        if error in (DEADLOCK, LOCKED):
+            raise TransactionConflict("deadlock detected") if error == DEADLOCK else LeaseTimeout()
 
     def _report(self, sql: str) -> Report:
         self._take_messages()
         answers, self._answers = self._answers, []
-        return Report(answers, sql.partition(" ")[0], not connection.get_autocommit(), sql)
+        return Report(
+            answers, sql.partition(" ")[0], not connection.get_autocommit(), sql, getattr(_latest, "ran_at", 0.0)
+        )
 
 
 def _keeps_its_product(sql: str, parameters: Any) -> bool:

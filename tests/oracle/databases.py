@@ -170,6 +170,14 @@ class Postgresql(Database):
                 self._sessions[name].resume()
         return dict(sorted(reports.items()))
 
+    def run_alone(self, client: str, error: str | None) -> Report:
+        """Run a client's next statement, or let it fail with an ``error``. It fails too if it has to wait."""
+        self._pipes[client].send(error)
+        if not self._settle([client]):
+            self._cancel(client)
+            self.reports[client] = self._pipes[client].recv()
+        return self.reports[client]
+
     def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str]) -> bool:
         """Take the woken statements of many rows out of the first client's way. Return whether there were any."""
         woken = [name for name in waits[left[0]] if name in left and not waits[name]]

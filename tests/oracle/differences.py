@@ -55,21 +55,13 @@ def _closest(ours: Trace, postgresql: Postgresql, seed: int, imitations: tuple[I
     run = partial(run_schedule, postgresql, seed, imitations)
     best, orders = run(None, victims), {}
     for place, step in enumerate(ours.steps):
-        for order, ranking in islice(product(_orders(step), islice(permutations(step.victims), 6)), 1, None):
+        for order, ranking in islice(product(permutations(step.waiting), permutations(step.victims)), 1, None):
             if best == ours or place > ours.agreement(best):
                 return best
             other = run({**orders, place: order}, {**victims, place: ranking})
             if ours.agreement(other) > ours.agreement(best):
                 best, orders[place], victims[place] = other, order, ranking
     return best
-
-
-def _orders(step: Step) -> list[Sequence[str]]:
-    """Return the orders in which a step's waiters may have run. In a crowd, only those vary that have ended."""
-    racing = step.waiting if len(step.waiting) < 4 else [name for name in step.waiting if name in step.reports]
-    others = [name for name in step.waiting if name not in racing]
-    orders = ((*order, *others) for order in islice(permutations(racing), 24))
-    return list(dict.fromkeys([tuple(step.waiting), *orders]))
 
 
 def _describe(seed: int, ours: Trace, theirs: Trace) -> str:

@@ -1,0 +1,79 @@
+"""The comparison of a crowd's trace with PostgreSQL, which repeats the statements in the order in which they ended.
+
+Among thirty clients, the order of waiters is a race on both databases. So their waits are not compared. But no
+repeated statement may wait, and all answers and the final rows must be equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from .client import DEADLOCK, LOCKED, Imitation
+from .databases import CLIENTS, Postgresql
+from .differences import Unexplained
+from .schedules import Step, Trace
+
+Order = list[tuple[int, str]]
+"""The step and the client of each statement."""
+ATTEMPTS = 30
+IMITATIONS = (
+    Imitation.DEADLOCK_ENDS_ALL,
+    Imitation.ORPHAN_FAILS_AT_ONCE,
+    Imitation.KEPT_KEY_IS_NOT_CHECKED,
+    Imitation.SUBQUERY_LOCKS_NOTHING,
+)
+
+
+def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
+    """Raise Unexplained unless PostgreSQL agrees, for some order of the statements that ended in the same step."""
+    order = [
+        (place, name)
+        for place, step in enumerate(ours.steps)
+        for name in sorted(step.reports, key=lambda name: (name not in step.victims, step.reports[name].ran_at))
+    ]
+    agreed, difference = _repeat(ours, postgresql, seed, order)
+    while difference:
+        for other in islice(_other_orders(order, min(agreed, len(order) - 1)), ATTEMPTS):
+            if (found := _repeat(ours, postgresql, seed, other))[0] > agreed:
+                order, (agreed, difference) = other, found
+                break
+        else:
+            steps = ours.steps[: order[: agreed + 1][-1][0] + 1]
+            raise Unexplained("\n  ".join([f"seed {seed}:", *map(str, steps), difference]))
+    return []
+
+
+def _other_orders(order: Order, last: int) -> Iterator[Order]:
+    """Yield the orders in which one statement has moved within its step, beginning with the one at ``last``."""
+    for old in range(last, -1, -1):
+        rest = order[:old] + order[old + 1 :]
+        places = (new for new, (place, _) in enumerate(order) if place == order[old][0] and new != old)
+        yield from ([*rest[:new], order[old], *rest[new:]] for new in places)
+
+
+def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tuple[int, str]:
+    """Return the number of statements that agree, and the first difference."""
+    postgresql.ask("A", "reset")
+    reports = postgresql.reports
+    for number, name in enumerate(CLIENTS + postgresql.crowd):
+        (reports[name],) = postgresql.ask(name, "run", seed, number, IMITATIONS, postgresql.busy)
+    try:
+        for agreed, (place, name) in enumerate(order):
+            step = ours.steps[place]
+            if postgresql.run_alone(name, _imposed_error(step, name)) != step.reports[name]:
+                return agreed, f"here:       {name} {step.reports[name]}\n  PostgreSQL: {name} {reports[name]}"
+    finally:
+        for name in reports:
+            while reports[name].verb:
+                postgresql.run_alone(name, DEADLOCK)
+    (rows,) = postgresql.ask("A", "all_rows")
+    return (len(order) + 1, "") if rows == ours.rows else (len(order), f"here: {ours.rows}\n  PostgreSQL: {rows}")
+
+
+def _imposed_error(step: Step, name: str) -> str | None:
+    """Return a statement's error if waiters have caused that, since nobody waits in the repetition."""
+    answers = step.reports[name].answers
+    if step.waiting and LOCKED in answers and "nowait" in step.running[name]:
+        return LOCKED
+    return DEADLOCK if step.waiting and DEADLOCK in answers else None
