@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import Error, IntegrityError, LeaseTimeout, TransactionConflict
+from django_raftsqlite.node.rows.lock_manager import TAKEN
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 
 from .history import NOTHING
@@ -74,7 +75,7 @@ class Shopper:
     """One client's transactions on shared rows. They also use the counters and accounts of all other clients.
 
     Under any fault, a transaction that commits must be right. While the run is *calm* (see Faults), no id may be
-    given twice, and only a deadlock may end a READ COMMITTED transaction.
+    given twice, and only a deadlock or a second change of leader may end a READ COMMITTED transaction.
     """
 
     def __init__(self, client: Client, connection: Connection) -> None:
@@ -107,7 +108,7 @@ class Shopper:
 
     @contextmanager
     def _atomic(self, mode: str | None = None, *, may_deadlock: bool = False) -> Iterator[None]:
-        connection = self._connection
+        connection, elections = self._connection, self._simulation.checks.elections
         mode = mode or self._random.choices(MODES, [1, 1, 2, 12])[0]
         connection.read_committed = mode == READ_COMMITTED
         try:
@@ -123,7 +124,8 @@ class Shopper:
             deadlock = "deadlock" in str(error)
             self._books.outcomes["deadlock"] += deadlock
             failed = isinstance(error, TransactionConflict | LeaseTimeout) and not (deadlock and may_deadlock)
-            if failed and mode == READ_COMMITTED and self._simulation.faults.calm:
+            missed_a_leader = TAKEN in str(error) and self._simulation.checks.elections > elections + 1
+            if failed and not missed_a_leader and mode == READ_COMMITTED and self._simulation.faults.calm:
                 raise Violation(f"{self._client.name} fails at read committed without a fault: {error}") from error
             connection.rollback()
             raise
