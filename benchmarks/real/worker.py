@@ -16,6 +16,7 @@ from django.db import connection
 from django.test import RequestFactory
 
 from django_raftsqlite.node.attach import wire
+from django_raftsqlite.status import node_figures
 
 
 class Worker:
@@ -57,7 +58,7 @@ class Worker:
     def _totals_of_node(self) -> dict[str, float]:
         if (node := getattr(connection.connection, "node", None)) is None:
             return {}
-        return {"turn": node.figures()["histograms"]["lease_held"]["sum"], "entries": node.status()["applied_index"]}
+        return {"turn": node_figures()["histograms"]["lease_held"]["sum"], "entries": node.status()["applied_index"]}
 
     def _counted_send(self, *arguments: Any, **keywords: Any) -> None:
         self._counts["calls"] += 1

@@ -8,6 +8,8 @@ from django.db import connection
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.urls import path
 
+from django_raftsqlite.status import node_figures
+
 
 def enter(request: HttpRequest, name: str) -> HttpResponse:
     """Log a visitor in."""
@@ -19,7 +21,7 @@ def totals(_request: HttpRequest) -> HttpResponse:
     """Return the seconds and the number of this node's turns with the write lease, and the length of its log."""
     connection.ensure_connection()
     node = connection.connection.node
-    held = node.figures()["histograms"]["lease_held"]
+    held = node_figures()["histograms"]["lease_held"]
     return JsonResponse([held["sum"], sum(held["counts"]), node.status()["applied_index"]], safe=False)
 
 
