@@ -586,6 +586,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
         session, writes, locks = self._replayed_session(), self._write_set, self._locks
         if locks.contended:
             locks.acquire(writes.parents())
+        if locks.is_listed:  # a new leader would refuse the COMMIT, which ends the lease
+            locks.flush()
         session.commit(
             writes.statements(as_run=True),
             timeout=self._timeout,

@@ -253,6 +253,11 @@ class RowLocks:
         self._others = {lock[:2] for lock in self._listed.locks}
         self.contended = sorted({table for table, _ in self._others})
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether the session relies on one leader's list of the others' locks."""
+        return self._listed is not _FREE
+
     def may_be_held(self, lock: RowLock) -> bool:
         """Return whether another transaction had or awaited a lock when the session began."""
         others = self._others
