@@ -82,7 +82,7 @@ READ_LEASES_SINCE = 6
 VISIBLE_INDEX_SINCE = 7
 """A member may ask the others for the highest log index that they may have made visible."""
 INVERTED_INDEXES_SINCE = 7
-"""A database may hold inverted indexes, whose tables and triggers take no part in row locks and footprints."""
+"""A database may hold inverted indexes, whose tables and triggers take no part in row locks and access sets."""
 QUICK_REGEX_SINCE = 7
 """Writes may call the SQL function `pg2_regex`."""
 
@@ -96,7 +96,7 @@ EVERYDAY_FUNCTIONS_SINCE = 8
 # Version 9
 
 CHANGE_FEED_SINCE = 9
-"""Tables may be watched. The change feed's triggers and table take no part in row locks and footprints."""
+"""Tables may be watched. The change feed's triggers and table take no part in row locks and access sets."""
 ENCRYPTED_ARCHIVE_SINCE = 9
 """Segments of the archive may be encrypted. A leader of an older release would delete such a segment as damaged."""
 LOCK_MANAGER_SINCE = 9

@@ -56,7 +56,7 @@ class CooperativeTransaction(Transaction):
     with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
     their ids.
 
-    If other transactions have row locks, each statement's footprint is compared with them. If the policy
+    If other transactions have row locks, each statement's access set is compared with them. If the policy
     ``locks_rows``, the transaction reports its own locks before it steps aside, so that other writers wait for them.
 
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
@@ -206,7 +206,7 @@ class CooperativeTransaction(Transaction):
         while True:
             run.run(partial(self._dry_run, session))
             if run.lock(NEWEST):
-                references = run.footprint.references if run.footprint else ()
+                references = run.access_set.references if run.access_set else ()
                 self._parents |= {RowLock(table, key, SHARED): None for *_, table, key in references if key}
                 if any(is_locked_by(job, lock) for job in self._old_jobs for lock in (*run.needed, *self._parents)):
                     self._met_old_job = True

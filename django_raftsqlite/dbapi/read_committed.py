@@ -27,7 +27,7 @@ from ..node.api import (
     WriteSession,
 )
 from ..node.messages.locks import MAX_LOCKS
-from ..sqlite.entry import Footprint, NewIds, Parameters, Result, Statement, result_digest
+from ..sqlite.entry import AccessSet, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import LOCKED
 from ..sqlite.tables import read_base
@@ -48,7 +48,7 @@ from .transaction import not_in_time, savepoint_statement
 from .waiting.deadline import wait_for_turn
 from .waiting.warning import caller
 
-_NO_ROWS = Footprint(doubt="it has changed more than rows")
+_NO_ROWS = AccessSet(doubt="it has changed more than rows")
 
 
 class _NeedsLease(Exception):
@@ -211,7 +211,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         statement = run.statement
         if writes and isinstance(run.outcome, Result):
             statement = statement._replace(expect=result_digest(0, run.outcome))
-        return Write(statement, run.footprint or _NO_ROWS, self._locks.statement_mark, changes_rows=writes)
+        return Write(statement, run.access_set or _NO_ROWS, self._locks.statement_mark, changes_rows=writes)
 
     def _has_ended(self, run: LockingStatement, *, in_transaction: bool) -> bool:
         """End the transaction if SQLite has, as for OR ROLLBACK. Raise the error of an interrupted statement."""
@@ -239,7 +239,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 return None
             if self._has_ended(run, in_transaction=view.in_transaction):
                 return self._write_of(run, writes)
-            rows = run.footprint.rows if run.footprint else ()
+            rows = run.access_set.rows if run.access_set else ()
             before = self._write_set.read_before(rows, view.committed)
         self._pending_work = len(run.needed)
         if not run.lock(applied):
@@ -248,8 +248,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
             return None
         self._pace.asked(self._locks.waited - waited)
         write = self._write_of(run, writes)
-        if write.footprint.rows is not rows:  # SKIP LOCKED has chosen among them
-            before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.footprint.rows)]
+        if write.access_set.rows is not rows:  # SKIP LOCKED has chosen among them
+            before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.access_set.rows)]
         write.before = before
         return write
 
@@ -267,7 +267,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 break
             used = run.provisional_ids()
             is_automatic = used is not None and has_automatic_ids(run.statement, used)
-            if (run.footprint or _NO_ROWS).doubt or is_automatic is None:
+            if (run.access_set or _NO_ROWS).doubt or is_automatic is None:
                 raise _NeedsLease
             if used is None or not is_automatic:
                 break
@@ -349,7 +349,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         self._is_replayed, write = True, self._write_of(run, writes)
         if isinstance(result := run.outcome, Result):
             self._pace.answered(awaited=result.awaited)
-            if write.footprint.abridged:
+            if write.access_set.abridged:
                 self._pace.abridged(monotonic() - began)
             write.ran = write.statement if writes else None
             write.ids = self._note_own_ids(run.statement, result)
@@ -465,13 +465,13 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def _doubt(self) -> str:
         """Return the reason why the transaction cannot be sure to continue after others have passed, or ""."""
-        if all(write.footprint.abridged for write in self._write_set.irregular if _is_doubtful(write)):
+        if all(write.access_set.abridged for write in self._write_set.irregular if _is_doubtful(write)):
             self._record_all_rows()
-        return next((write.footprint.doubt for write in self._write_set.irregular if _is_doubtful(write)), "")
+        return next((write.access_set.doubt for write in self._write_set.irregular if _is_doubtful(write)), "")
 
     def _record_all_rows(self) -> None:
         """Run the large statements again, so that they lock their rows instead of their tables."""
-        if self.session is None or not any(write.footprint.abridged for write in self._write_set.irregular):
+        if self.session is None or not any(write.access_set.abridged for write in self._write_set.irregular):
             return
         try:
             self._replayed_session(all_rows=True)
@@ -481,7 +481,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._locks.drop_unreported(only_tables=True)
             for write in self._write_set.adopt_renewed():
                 write.lock_mark = self._locks.begin_statement()
-                self._locks.acquire(lock for lock in write.footprint.locks if lock.mode & LOCKED)
+                self._locks.acquire(lock for lock in write.access_set.locks if lock.mode & LOCKED)
             self._locks.begin_statement()
 
     def _yield(self, *, is_busy: bool) -> None:
@@ -559,7 +559,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             return
         self._begin_statement()
         is_long = self._write_set.unmerged >= 5 * write_set.MERGE_AT
-        if self.session is not None and is_long and not any(w.footprint.abridged for w in self._write_set.irregular):
+        if self.session is not None and is_long and not any(w.access_set.abridged for w in self._write_set.irregular):
             self._yield_if_certain()  # so that the writes are merged, which shortens the COMMIT
         while True:
             try:
@@ -624,4 +624,4 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
 
 def _is_doubtful(write: Write) -> bool:
-    return bool(write.footprint.doubt) and write.footprint is not _NO_ROWS
+    return bool(write.access_set.doubt) and write.access_set is not _NO_ROWS

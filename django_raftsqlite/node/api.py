@@ -265,7 +265,7 @@ class Author(NamedTuple):
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
     share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
-    when other writers wait. The statements of a transaction that ``takes_locks`` get footprints.
+    when other writers wait. The statements of a transaction that ``takes_locks`` get access sets.
 
     One that has already ``waited`` for some seconds gets its place in the queue back. One that ``needs_committed``
     does not run on top of COMMITs that are under way.
@@ -324,7 +324,7 @@ class _Session(Protocol):
 
     @property
     def meets_locks(self) -> bool:
-        """Whether other transactions may have row locks. The statements then get footprints."""
+        """Whether other transactions may have row locks. The statements then get access sets."""
 
     def execute(self, statement: Statement) -> Result:
         """Run a read, a write or a SAVEPOINT command on scratch.

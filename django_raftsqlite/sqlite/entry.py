@@ -132,7 +132,7 @@ class Candidates(NamedTuple):
     limit: int | None
 
 
-class Footprint(NamedTuple):
+class AccessSet(NamedTuple):
     """The locks that a statement needs, and the way to repeat it after others have committed.
 
     - ``references`` has the foreign keys that it set or cleared: the child's table and lock key, the foreign key's
@@ -169,7 +169,7 @@ class Result:
     lastrowid: int | None = None
     # Only a session sets these, and they are never stored. ``awaited`` means that other writers wait for its turn.
     new_ids: NewIds | None = field(default=None, compare=False, repr=False)
-    footprint: Footprint | None = field(default=None, compare=False, repr=False)
+    access_set: AccessSet | None = field(default=None, compare=False, repr=False)
     awaited: bool = field(default=False, compare=False, repr=False)
 
 

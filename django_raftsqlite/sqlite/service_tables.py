@@ -43,7 +43,7 @@ DERIVED = (INVERTED, CHANGES)
 
 The triggers only note a written row's primary key, in bounded time, and so count as no triggers. They fire again at
 apply, where they may write other values than before. The tables have no rowids, take no row locks, and are in no
-footprint. Apply's digest covers them like any other table.
+access set. Apply's digest covers them like any other table.
 """
 
 NOT_DERIVED = " AND ".join(f"name NOT GLOB '{prefix}*'" for prefix in DERIVED)

@@ -9,7 +9,7 @@ from itertools import compress, islice
 
 from ...exceptions import LeaseTimeout
 from ...node.messages.locks import Action, Ids
-from ...sqlite.entry import Candidates, Footprint, NewIds, Result, Row, RowLock, Statement
+from ...sqlite.entry import AccessSet, Candidates, NewIds, Result, Row, RowLock, Statement
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import PROBE, WHOLE
 from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
@@ -64,20 +64,20 @@ class LockingStatement:
         try:
             skips = self._skips and statement.expect is None
             self.outcome = execute(skipping(statement, self._skipped, self._spare) if skips else statement)
-            self.needed = self.outcome.footprint.locks if self.outcome.footprint else ()
+            self.needed = self.outcome.access_set.locks if self.outcome.access_set else ()
         except StatementError as error:
             self.outcome, self.needed = error, error.locks
         if self._runs > PROBED_RUNS:
             self.needed = [lock for lock in self.needed if lock.mode != PROBE]
 
     @property
-    def footprint(self) -> Footprint | None:
-        """The footprint of the last run."""
-        return self.outcome.footprint if isinstance(self.outcome, Result) else None
+    def access_set(self) -> AccessSet | None:
+        """The access set of the last run."""
+        return self.outcome.access_set if isinstance(self.outcome, Result) else None
 
     def lacked_barrier(self, committed: CommittedState) -> bool:
         """Return whether the last run must be repeated, because it may have missed a row that it does not lock."""
-        found = self.footprint
+        found = self.access_set
         if self._key is None or (found is not None and found.quick and not self._key):
             return False
         table = (
@@ -98,9 +98,9 @@ class LockingStatement:
 
     def lock(self, applied: int) -> bool:
         """Take the locks of a run that saw the log up to ``applied``. Return False if it must be repeated."""
-        footprint = self.footprint
-        if footprint is not None and footprint.candidates is not None:
-            return self._choose(footprint, footprint.candidates, applied)
+        access_set = self.access_set
+        if access_set is not None and access_set.candidates is not None:
+            return self._choose(access_set, access_set.candidates, applied)
         try:
             return not self.needed or self.wait_for(self.needed, applied) <= applied
         except RowLocked as blocked:
@@ -127,10 +127,10 @@ class LockingStatement:
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
         return answer.floor <= applied
 
-    def _choose(self, footprint: Footprint, candidates: Candidates, applied: int) -> bool:
+    def _choose(self, access_set: AccessSet, candidates: Candidates, applied: int) -> bool:
         """Lock the first free rows for SKIP LOCKED, and leave only those in the outcome."""
         names, offset, limit = candidates
-        locks = iter(footprint.locks)
+        locks = iter(access_set.locks)
         groups = [list(islice(locks, len(each))) for each in names]
         wanted = len(groups) if limit is None else offset + limit
         try:
@@ -152,9 +152,9 @@ class LockingStatement:
         assert isinstance(result, Result)
         chosen = set(free[offset:])
         is_kept = [place in chosen for place, group in enumerate(groups) for _ in group]
-        self.needed, rows = list(compress(footprint.locks, is_kept)), list(compress(footprint.rows, is_kept))
+        self.needed, rows = list(compress(access_set.locks, is_kept)), list(compress(access_set.rows, is_kept))
         result.rows = [result.rows[place] for place in free[offset:]]
-        result.footprint = footprint._replace(locks=self.needed, rows=rows, candidates=None)
+        result.access_set = access_set._replace(locks=self.needed, rows=rows, candidates=None)
         return floor <= applied
 
     def _free_unmatched(self) -> None:

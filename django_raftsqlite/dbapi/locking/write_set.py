@@ -10,8 +10,8 @@ from operator import xor
 
 from ...exceptions import InternalError
 from ...sqlite.entry import (
+    AccessSet,
     CheckedRows,
-    Footprint,
     NewIds,
     Preconditions,
     Result,
@@ -47,35 +47,35 @@ class Write:
 
     - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a quick one.
     - ``ran`` is the original statement, while that is what scratch has run. ``ids`` are those that it got there.
-    - ``renewed`` is the footprint of a large statement's run that recorded all rows.
+    - ``renewed`` is the access set of a large statement's run that recorded all rows.
     - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
-    - ``before`` has the committed hash of each row in the footprint, once that has been read.
+    - ``before`` has the committed hash of each row in the access set, once that has been read.
     - ``undone`` says whether ROLLBACK TO undoes the statement. It is false for a pragma.
     """
 
     statement: Statement
-    footprint: Footprint
+    access_set: AccessSet
     lock_mark: int
     changes_rows: bool
     ran: Statement | None = None
     ids: NewIds | None = None
-    renewed: Footprint | None = None
+    renewed: AccessSet | None = None
     undone: bool = True
     before: list[int] = field(default_factory=list)
     encoded: bytes = b""
 
     def replayed(self) -> Sequence[Statement]:
         """Return the statements that make the same changes on a later state."""
-        pinned = self.footprint.pinned
+        pinned = self.access_set.pinned
         if self.encoded:
             return [*map(make_statement, unpack(self.encoded))]
-        if self.footprint.quick:
+        if self.access_set.quick:
             return [*merged([(self.statement, pinned)])] if pinned else []
         return [pinned_statement(self.statement, pinned, pinned.values) if pinned else self.statement]
 
     def encode(self) -> bytes:
         """Return the parameter with which REPLAY repeats a quick write, or no bytes if that changes nothing."""
-        if self.footprint.pinned and not self.encoded:
+        if self.access_set.pinned and not self.encoded:
             self.encoded = _encoded(self.replayed())
         return self.encoded
 
@@ -99,28 +99,28 @@ class WriteSet:
     @property
     def doubt(self) -> str:
         """The reason why a replay might give other results although the locks were held, or ""."""
-        return next((each.footprint.doubt for each in self.irregular if each.footprint.doubt), "")
+        return next((each.access_set.doubt for each in self.irregular if each.access_set.doubt), "")
 
     def add(self, write: Write) -> None:
         """Append a write."""
-        if (pinned := write.footprint.pinned) is not None:
-            if write.footprint.quick and len(pinned.values) > pinned.width * len(write.footprint.rows) > 0:
+        if (pinned := write.access_set.pinned) is not None:
+            if write.access_set.quick and len(pinned.values) > pinned.width * len(write.access_set.rows) > 0:
                 raise InternalError("a pinned write names rows that are not locked. This is a bug: please report it")
             self.size += sum([len(each) if isinstance(each, str | bytes) else 8 for each in pinned.values])
             if self.size > MAX_BYTES and write.ran is not None:
-                write.footprint = write.footprint._replace(pinned=None, quick=False, rows=(), doubt=TOO_LARGE)
+                write.access_set = write.access_set._replace(pinned=None, quick=False, rows=(), doubt=TOO_LARGE)
         if (ids := write.ids) is not None:
             self._highest_ids[ids.table] = max(ids.last, self._highest_ids.get(ids.table, 0))
         self.writes.append(write)
         self.unmerged += 1
-        if not write.footprint.quick:
+        if not write.access_set.quick:
             self.irregular.append(write)
 
     def truncate(self, length: int) -> list[Write]:
         """Remove and return the writes from a position on."""
         removed = self.writes[length:]
         del self.writes[length:]
-        del self.irregular[len(self.irregular) - sum(not each.footprint.quick for each in removed) :]
+        del self.irregular[len(self.irregular) - sum(not each.access_set.quick for each in removed) :]
         return removed
 
     def begin(self, committed: CommittedState) -> None:
@@ -144,8 +144,8 @@ class WriteSet:
         unpinned = set()
         for write in self.writes:
             if committed is not None and not _is_checked(write):
-                write.before = self.read_before(write.footprint.rows, committed)
-            if write.ids is not None and not (write.footprint.quick or write.footprint.pinned):
+                write.before = self.read_before(write.access_set.rows, committed)
+            if write.ids is not None and not (write.access_set.quick or write.access_set.pinned):
                 try:
                     write.statement = write.statement._replace(
                         sql=pin(write.statement, write.ids) or write.statement.sql
@@ -157,11 +157,11 @@ class WriteSet:
         return {table: last for table, last in highest.items() if table not in unpinned}
 
     def adopt_renewed(self) -> list[Write]:
-        """Give the large statements their renewed footprints. Return the writes from the first of them on."""
+        """Give the large statements their renewed access sets. Return the writes from the first of them on."""
         first = next((place for place, write in enumerate(self.writes) if write.renewed), len(self.writes))
         for write in (writes := self.truncate(first)):
             if write.renewed is not None:
-                write.footprint, write.ran, write.renewed = write.renewed, write.statement, None
+                write.access_set, write.ran, write.renewed = write.renewed, write.statement, None
             self.add(write)
         return writes
 
@@ -189,15 +189,15 @@ class WriteSet:
     ) -> None:
         """Run some of the writes again. Raises TransactionConflict if one gives another result.
 
-        If the run ``renews`` footprints, each statement that has locked whole tables keeps the new one.
+        If the run ``renews`` access sets, each statement that has locked whole tables keeps the new one.
         """
-        for is_quick, group in groupby(writes, lambda write: write.footprint.quick):
+        for is_quick, group in groupby(writes, lambda write: write.access_set.quick):
             neighbours = list(group)
             try:
                 if not is_quick:
                     for write in neighbours:
                         found = _repeat(execute, write, is_same_state=is_same_state)
-                        write.renewed = found if renews and write.footprint.abridged else None
+                        write.renewed = found if renews and write.access_set.abridged else None
                 elif not execute(Statement(REPLAY, [*filter(None, map(Write.encode, neighbours))], 0, 0)).rowcount:
                     raise rolled_back("another writer has changed one of its rows")
             except StatementError as error:
@@ -211,7 +211,7 @@ class WriteSet:
 
     def parents(self) -> list[RowLock]:
         """Return a shared lock on each row to which the transaction has made a reference that remains."""
-        references = chain.from_iterable(write.footprint.references for write in self.writes)
+        references = chain.from_iterable(write.access_set.references for write in self.writes)
         last = {(child, row, number): (table, key) for child, row, number, table, key in references}
         return [RowLock(table, key, SHARED) for table, key in dict.fromkeys(last.values()) if key is not None]
 
@@ -221,9 +221,11 @@ class WriteSet:
         before: dict[str, dict[Row, int]] = {}
         after: dict[tuple[str, Row], int] = {}
         for write in self.writes:
-            for (table, key, _), hashed in zip(write.footprint.rows, write.before, strict=False):
+            for (table, key, _), hashed in zip(write.access_set.rows, write.before, strict=False):
                 before.setdefault(table, {}).setdefault(tuple(key), hashed)
-            after.update(((table, tuple(key)), left) for table, key, left in write.footprint.rows if left is not None)
+            after.update(
+                ((table, tuple(key)), left) for table, key, left in write.access_set.rows if left is not None
+            )
         tables = []
         for table, rows in before.items():
             left = None if self.irregular else reduce(xor, (after.get((table, key), rows[key]) for key in rows))
@@ -231,36 +233,36 @@ class WriteSet:
         return Preconditions(owner, *self._first, tables)
 
 
-def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_state: bool) -> Footprint:
+def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_state: bool) -> AccessSet:
     (statement,) = write.replayed()
     result = execute(statement)
-    found = result.footprint or Footprint()
-    if result_digest(0, result) != statement.expect or not (is_same_state or found.digest == write.footprint.digest):
+    found = result.access_set or AccessSet()
+    if result_digest(0, result) != statement.expect or not (is_same_state or found.digest == write.access_set.digest):
         raise rolled_back(f"one of its statements would now give a different result: {shortened(statement.sql)!r}")
     return found
 
 
 def _can_merge(write: Write) -> bool:
-    return write.footprint.quick and (write.footprint.pinned is not None or not write.encoded)
+    return write.access_set.quick and (write.access_set.pinned is not None or not write.encoded)
 
 
 def _is_checked(write: Write) -> bool:
-    return len(write.before) == len(write.footprint.rows)
+    return len(write.before) == len(write.access_set.rows)
 
 
 def _joined(writes: list[Write]) -> Write:
-    footprints = [write.footprint for write in writes]
-    footprint = Footprint(
-        [lock for each in footprints for lock in each.locks],
-        [reference for each in footprints for reference in each.references],
+    access_sets = [write.access_set for write in writes]
+    access_set = AccessSet(
+        [lock for each in access_sets for lock in each.locks],
+        [reference for each in access_sets for reference in each.references],
         quick=True,
-        rows=[row for each in footprints for row in each.rows],
+        rows=[row for each in access_sets for row in each.rows],
     )
-    encoded = _encoded(merged((each.statement, each.footprint.pinned) for each in writes if each.footprint.pinned))
+    encoded = _encoded(merged((each.statement, each.access_set.pinned) for each in writes if each.access_set.pinned))
     before = [hashed for write in writes for hashed in write.before]
     return Write(
         writes[0].statement,
-        footprint,
+        access_set,
         writes[0].lock_mark,
         any(write.changes_rows for write in writes),
         before=before,

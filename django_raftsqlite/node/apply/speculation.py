@@ -424,7 +424,7 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
     """Return whether a new statement has run that a read committed transaction leaves out or pins when it replays."""
     if not results or statements[-1].expect is not None or statements[-1].sql == REPLAY:
         return False
-    return isinstance(results[-1], StatementError) or results[-1].footprint is None or results[-1].footprint.quick
+    return isinstance(results[-1], StatementError) or results[-1].access_set is None or results[-1].access_set.quick
 
 
 class _Working:

@@ -22,8 +22,8 @@ from ... import exceptions
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, raise_if_interruption
 from ...sqlite.entry import (
+    AccessSet,
     Candidates,
-    Footprint,
     ItemKind,
     NewIds,
     Pinned,
@@ -309,7 +309,7 @@ def encode_ran(ran: Result | StatementError) -> Any:
     """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
         return ran.code, ran.message, ran.kind, ran.locks
-    return encode_result(ran), ran.new_ids, ran.footprint, ran.awaited
+    return encode_result(ran), ran.new_ids, ran.access_set, ran.awaited
 
 
 def decode_ran(value: Any) -> Result | StatementError:
@@ -318,13 +318,13 @@ def decode_ran(value: Any) -> Result | StatementError:
         error = StatementError(*value[:3])
         error.locks = [*map(RowLock._make, value[3])]
         return error
-    result, new_ids, footprint = decode_result(value[0]), value[1], value[2]
+    result, new_ids, access_set = decode_result(value[0]), value[1], value[2]
     assert result is not None
     result.new_ids, result.awaited = new_ids and NewIds(*new_ids), value[3]
-    if footprint is not None:
-        locks, references, pinned, candidates, *rest = footprint
+    if access_set is not None:
+        locks, references, pinned, candidates, *rest = access_set
         named = pinned and Pinned(*pinned), candidates and Candidates(*candidates)
-        result.footprint = Footprint([*map(RowLock._make, locks)], references, *named, *rest)
+        result.access_set = AccessSet([*map(RowLock._make, locks)], references, *named, *rest)
     return result
 
 

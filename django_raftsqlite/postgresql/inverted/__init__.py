@@ -7,7 +7,7 @@ missing one is a wrong answer. ``raft verify`` cannot see an index that is wrong
 The definition is in an empty index, the *stub*, which Django renames and drops. Two triggers are derived from it, and
 new triggers always begin a new build. A write only notes its row as *pending*, or raises the row's *stamp*, because
 triggers that wrote the keys would make bulk writes many times as slow. A search takes all pending rows as candidates.
-The index takes no row locks, and is in no footprint or dump. The old build serves while a worn index is built again.
+The index takes no row locks, and is in no access set or dump. The old build serves while a worn index is built again.
 
 - ``keys`` computes the keys of a stored value, and the keys that a search needs.
 - ``catalog`` has all that is stored: the stubs, triggers and tables.

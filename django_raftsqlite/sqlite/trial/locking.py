@@ -14,8 +14,8 @@ import apsw
 from .. import service_tables
 from ..determinism.connections import Connection
 from ..entry import (
+    AccessSet,
     Candidates,
-    Footprint,
     NewIds,
     Result,
     Row,
@@ -35,12 +35,12 @@ from ..sql.direct_writes import redefined_names
 from ..sql.selects import KeyedSelect, parse_locking_select, tables_read
 from ..sql.table_keys import TableKeys
 from ..text import DDL, has_keyword, masked, target_table, traits
-from .pinned_rows import footprint
+from .pinned_rows import access_set
 from .touched_rows import KeysOf, TouchedRows
 
 # Each command is a statement whose SQL is a comment, which no application can send. None enters the log.
 REPLAY: Final = "-- replay the write set"
-"""The command that runs encoded pinned statements, without footprints. Its rowcount is 0 if a result differs."""
+"""The command that runs encoded pinned statements, without access sets. Its rowcount is 0 if a result differs."""
 RECORD_ALL_ROWS: Final = "-- record all rows"
 """The command after which large statements lock single rows: near the tables in its parameters, or "" for all."""
 
@@ -73,7 +73,7 @@ def with_new_ids(
 
 
 class Locking:
-    """The runner of one transaction's statements, which gives each write and locking read a footprint.
+    """The runner of one transaction's statements, which gives each write and locking read an access set.
 
     If the transaction ``takes_locks``, its writes are pinned, and a failed one leaves no rows. On a private view, the
     caller undoes a failed write, and a large one raises LargeWrite. ``undid_changes`` becomes true when this class
@@ -101,7 +101,7 @@ class Locking:
             return self._select(statement)
         locks = self._whole(redefined_names(sql)) if kind.verb in DDL else None
         result = run(self._connection, statement)
-        result.footprint = Footprint(locks) if locks else None
+        result.access_set = AccessSet(locks) if locks else None
         return result
 
     def run_command(self, command: Statement, prepare: Callable[[str], object] = str) -> Result:
@@ -129,14 +129,14 @@ class Locking:
         locks = touched.locks()
         if _may_have_skipped_rows(statement.sql, touched.target, result.rowcount):
             locks = [*self._colliding(statement, set(locks)), *locks]
-        result.footprint = Footprint(locks, list(touched.references()))
+        result.access_set = AccessSet(locks, list(touched.references()))
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
-            result.footprint = footprint(
-                result.footprint, touched, result.rowcount, self._assigned[statement.sql], most
+            result.access_set = access_set(
+                result.access_set, touched, result.rowcount, self._assigned[statement.sql], most
             )
-            if statement.expect is not None and not result.footprint.digest:  # a replay compares it
-                result.footprint = result.footprint._replace(digest=touched.digest())
+            if statement.expect is not None and not result.access_set.digest:  # a replay compares it
+                result.access_set = result.access_set._replace(digest=touched.digest())
         return result
 
     def _recorded(self, statement: Statement) -> tuple[Result, TouchedRows]:
@@ -194,7 +194,7 @@ class Locking:
         if select is None or not tables or len(tables) < len(named):
             locks = self._tables_read(statement)
             result = run(self._connection, statement)
-            result.footprint = Footprint(locks, quick=True)
+            result.access_set = AccessSet(locks, quick=True)
             return result
         keyed, mode = KeyedSelect(select, tables), LOCKED if select.no_key else LOCKED | KEY
         if statement.expect is not None and FOR_UPDATE_SKIP_LOCKED in markers(statement.sql).values():
@@ -207,7 +207,7 @@ class Locking:
         names = [keyed.keys(row) for row in found.rows]
         rows = [(tables[alias], key) for each in names for alias, key in each]
         result = Result((found.columns or ())[:-added], [row[:-added] for row in found.rows])
-        result.footprint = Footprint(
+        result.access_set = AccessSet(
             [RowLock(table.name, table.identity.key(key), mode) for table, key in rows],
             quick=True,
             rows=[(table.name, key, None) for table, key in rows],

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..entry import Footprint, Pinned, SQLiteValue
+from ..entry import AccessSet, Pinned, SQLiteValue
 from ..replay.write_sets import row_hash
 from ..sql.table_keys import TableKeys
 from ..text import quoted
 from .touched_rows import TouchedRow, TouchedRows
 
 
-def footprint(
-    found: Footprint, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
-) -> Footprint:
+def access_set(
+    found: AccessSet, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
+) -> AccessSet:
     """Add the way to repeat the write that ``touched`` has recorded to the locks that were ``found`` for it.
 
     ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The pinned

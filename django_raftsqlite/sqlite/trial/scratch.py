@@ -105,7 +105,7 @@ class Scratch:
         except apsw.Error as error:
             self.rollback()
             busy = isinstance(error, (apsw.BusyError, apsw.LockedError, apsw.InterruptError))
-            raise NodeFault(f"cannot begin a trial transaction: {error}", retry=busy) from error
+            raise NodeFault(f"cannot begin a dry run: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
         """Begin the trial of another transaction, in a savepoint that sees the earlier trials' uncommitted changes.
@@ -120,7 +120,7 @@ class Scratch:
         self._on_top = True
 
     def record(self, *, takes_locks: bool = False, meets_locks: bool = False) -> None:
-        """Record the changed rows of the transaction just begun. If it takes or meets locks, give it footprints."""
+        """Record the changed rows of the transaction just begun. If it takes or meets locks, give it access sets."""
         self._takes_locks = takes_locks
         if takes_locks or meets_locks or (self._protocol < LOCK_MANAGER_SINCE and read_holders(self._connection)):
             self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
@@ -184,7 +184,7 @@ class Scratch:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
-            raise StatementError(apsw.SQLITE_ERROR, "no trial transaction is active")
+            raise StatementError(apsw.SQLITE_ERROR, "no dry run is active")
         try:
             if not verb and self._locking is not None:
                 return self._locking.run_command(statement, self._prepare_replay)

@@ -270,7 +270,7 @@ class TouchedRows:
         return locks
 
     def references(self) -> Iterator[tuple[str, int, int, str, int | None]]:
-        """Yield the foreign keys that the statement set or cleared, as a footprint has them."""
+        """Yield the foreign keys that the statement set or cleared, as an access set has them."""
         for row in self.rows:
             table, key = row.table, 0
             for number, (parent, columns, referenced) in enumerate(table.parents):

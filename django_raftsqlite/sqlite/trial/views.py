@@ -105,7 +105,7 @@ class View:
         return self.committed.catalog.keys_of(self._connection, table)
 
     def execute(self, statement: Statement) -> Result:
-        """Run a statement, and give it a footprint. Raises StatementError, LargeWrite and NoView."""
+        """Run a statement, and give it an access set. Raises StatementError, LargeWrite and NoView."""
         assert self.private.source.in_transaction, "a view must not be used without its snapshot"
         if self._connection.registry.may_register(statement.sql):
             raise NoView
