@@ -349,8 +349,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
         self._is_replayed, write = True, self._write_of(run, writes)
         if isinstance(result := run.outcome, Result):
             self._pace.answered(awaited=result.awaited)
-            if write.access_set.abridged:
-                self._pace.abridged(monotonic() - began)
+            if write.access_set.escalated:
+                self._pace.escalated(monotonic() - began)
             write.ran = write.statement if writes else None
             write.ids = self._note_own_ids(run.statement, result)
         return write
@@ -465,13 +465,13 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def _doubt(self) -> str:
         """Return the reason why the transaction cannot be sure to continue after others have passed, or ""."""
-        if all(write.access_set.abridged for write in self._write_set.irregular if _is_doubtful(write)):
+        if all(write.access_set.escalated for write in self._write_set.irregular if _is_doubtful(write)):
             self._record_all_rows()
         return next((write.access_set.doubt for write in self._write_set.irregular if _is_doubtful(write)), "")
 
     def _record_all_rows(self) -> None:
         """Run the large statements again, so that they lock their rows instead of their tables."""
-        if self.session is None or not any(write.access_set.abridged for write in self._write_set.irregular):
+        if self.session is None or not any(write.access_set.escalated for write in self._write_set.irregular):
             return
         try:
             self._replayed_session(all_rows=True)
@@ -559,7 +559,11 @@ class ReadCommittedTransaction(CooperativeTransaction):
             return
         self._begin_statement()
         is_long = self._write_set.unmerged >= 5 * write_set.MERGE_AT
-        if self.session is not None and is_long and not any(w.access_set.abridged for w in self._write_set.irregular):
+        if (
+            self.session is not None
+            and is_long
+            and not any(w.access_set.escalated for w in self._write_set.irregular)
+        ):
             self._yield_if_certain()  # so that the writes are merged, which shortens the COMMIT
         while True:
             try:

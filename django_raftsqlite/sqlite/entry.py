@@ -142,7 +142,7 @@ class AccessSet(NamedTuple):
       unchanged. Those have a table, a primary key, and the hash that the write left, or None if they are only locked.
     - ``digest`` is a hash of the changes of any other write.
     - ``doubt`` says why the statement might give another result although its locks were held.
-    - ``abridged`` means that the statement has locked tables only because nobody asked for its many rows.
+    - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
     """
 
     locks: Sequence[RowLock] = ()
@@ -153,7 +153,7 @@ class AccessSet(NamedTuple):
     rows: Sequence[tuple[str, Row, int | None]] = ()
     digest: bytes = b""
     doubt: str = ""
-    abridged: bool = False
+    escalated: bool = False
 
 
 @dataclass(slots=True)

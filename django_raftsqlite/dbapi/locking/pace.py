@@ -21,7 +21,7 @@ OVERHEAD_SHARE = 0.2
 """The share of its time that a long transaction may spend on replays and lock requests before it takes the lease."""
 _COUNTED_REQUEST_SECONDS = 0.02  # A longer request has waited for a row.
 _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, such as an election.
-_ABRIDGED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
+_ESCALATED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
 
 
 class Pace:
@@ -74,9 +74,9 @@ class Pace:
         """Record whether the host's answer to a statement says that writers wait."""
         self._awaited_since = min(self._awaited_since, monotonic()) if awaited else inf
 
-    def abridged(self, seconds: float) -> None:
+    def escalated(self, seconds: float) -> None:
         """Record a large statement that a pause would have to run again."""
-        self._cost = max(self._cost, _ABRIDGED_FACTOR * seconds)
+        self._cost = max(self._cost, _ESCALATED_FACTOR * seconds)
 
     def paused(self, seconds: float, *, is_busy: bool) -> None:
         """Record how long it took to step aside."""

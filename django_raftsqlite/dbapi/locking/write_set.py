@@ -197,7 +197,7 @@ class WriteSet:
                 if not is_quick:
                     for write in neighbours:
                         found = _repeat(execute, write, is_same_state=is_same_state)
-                        write.renewed = found if renews and write.access_set.abridged else None
+                        write.renewed = found if renews and write.access_set.escalated else None
                 elif not execute(Statement(REPLAY, [*filter(None, map(Write.encode, neighbours))], 0, 0)).rowcount:
                     raise rolled_back("another writer has changed one of its rows")
             except StatementError as error:

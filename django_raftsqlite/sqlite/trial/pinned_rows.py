@@ -29,7 +29,7 @@ def access_set(
     if table is not None and not touched.wrote and not rowcount:
         return found._replace(quick=True)
     if doubt := _why_not_pinned(touched, rows, rowcount):
-        return found._replace(digest=touched.digest(), doubt=doubt, abridged=touched.is_abridged)
+        return found._replace(digest=touched.digest(), doubt=doubt, escalated=touched.is_escalated)
     assert table is not None
     assigned.update(place for row in rows for place in row.replaced)
     changed = [table.columns[place] for place in sorted(assigned)]

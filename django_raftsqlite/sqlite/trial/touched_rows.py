@@ -93,7 +93,7 @@ class TouchedRows:
         self._most_rows = lock_modes.MAX_ROWS if all_rows else LARGE_ROWS
         self._most_bytes = MAX_LARGE_BYTES if all_rows else MAX_MEMORY_BYTES
         self.target = keys_of(target_table(sql))
-        self.is_large = self.is_abridged = False
+        self.is_large = self.is_escalated = False
         self.notices: list[TouchedRow] = []
         self._rowids: dict[tuple[str, int], None] = {}
         self._written: set[str] = set()
@@ -175,7 +175,7 @@ class TouchedRows:
         if may_fit and self._all_rows and (rows := self._named_rows(session, rowcount, MAX_LARGE_BYTES)) is not None:
             self._keep(rows)
         else:
-            self.tables, self.is_abridged = self._tables_written(), may_fit and not self._all_rows
+            self.tables, self.is_escalated = self._tables_written(), may_fit and not self._all_rows
 
     def _named_rows(self, session: apsw.Session | None, rowcount: int, most_bytes: int) -> list[TouchedRow] | None:
         """Return all rows, or None if they take more than ``most_bytes`` or cannot be named."""
