@@ -6,11 +6,11 @@
 - ``iterating/``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
 - ``transaction.py``: a transaction from BEGIN to COMMIT, with a drawing of its states.
-- ``script.py``: records a transaction's statements and results, so that the transaction can be rebased.
+- ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
 - ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
 - ``read_committed.py``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.
-- ``pinning.py``: rewrites an INSERT so that a rebase returns the same ids.
+- ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
 - ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.
 - ``capabilities.py``: refuses writes that another member would compute differently.
 - ``counting.py``: the counters behind ``last_insert_rowid()``, ``changes()`` and ``total_changes()``.

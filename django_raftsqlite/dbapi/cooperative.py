@@ -52,9 +52,9 @@ class CooperativeTransaction(Transaction):
     concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``. A transaction that takes
     locks is also asked after a longer pause if nobody waits.
 
-    The next statement rebases the transaction, which must then return the same ids for its new rows. So a turn ends
-    with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to name
-    their ids.
+    The next statement revalidates the transaction, which must then return the same ids for its new rows. So a turn
+    ends with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to
+    name their ids.
 
     If other transactions have row locks, each statement's access set is compared with them. If the policy
     ``locks_rows``, the transaction reports its own locks before it steps aside, so that other writers wait for them.
@@ -128,7 +128,7 @@ class CooperativeTransaction(Transaction):
     def _begin_locking(self, session: WriteSession) -> None:
         lost = self._locks.lost
         if not self.has_write_set and lost is not None and lost.reply is Reply.LOST:
-            self._release_locks()  # the rebase compares all results, and takes the locks again
+            self._release_locks()  # the revalidation compares all results, and takes the locks again
         self._note_thread()
         self._locks.drop_unreported()
         self._locks.begin_lease(session, is_new=self.policy.locks_rows and not self._locks)
@@ -281,7 +281,7 @@ class CooperativeTransaction(Transaction):
     def step_aside(self, at_least: Urgency = Urgency.NONE) -> None:
         """Release the turn if the host wants that.
 
-        Errors are suppressed here. If one has harmed the transaction, the rebase at the next statement fails.
+        Errors are suppressed here. If one has harmed the transaction, the revalidation at the next statement fails.
         """
         with self._mutex:
             session = self.session
@@ -327,7 +327,7 @@ class CooperativeTransaction(Transaction):
             self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
         try:
             if keeps_rows:
-                with suppress(RowLocked):  # the rebase waits for that row
+                with suppress(RowLocked):  # the revalidation waits for that row
                     self._locks.flush()
             writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
             if writes and self._commit_instead(session, writes):

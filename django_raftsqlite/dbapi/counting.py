@@ -11,7 +11,8 @@ from ..sqlite.entry import Counts
 class Inserted:
     """The rowid of an inserted row.
 
-    A rebase of the transaction may assign a different rowid, as long as the application has not read the first one.
+    A revalidation of the transaction may assign a different rowid, as long as the application has not read the first
+    one.
     """
 
     __slots__ = ("_rowid", "seen")
@@ -21,7 +22,7 @@ class Inserted:
         self.seen = False
 
     def observe(self) -> int:
-        """Return the rowid for the application to read. From now on, a rebase that yields a different rowid fails."""
+        """Return the rowid for the application to read. From now on, a rerun that yields a different rowid fails."""
         self.seen = True
         return self._rowid
 
@@ -57,6 +58,6 @@ class Counting:
     def counts(self) -> Counts:
         """Return the current counters, for a statement that reads them.
 
-        The last rowid then counts as read by the application, so a rebase may no longer change that rowid.
+        The last rowid then counts as read by the application, so a revalidation may no longer change that rowid.
         """
         return Counts(0 if self.inserted is None else self.inserted.observe(), self.changes, self.total)

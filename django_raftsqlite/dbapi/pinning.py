@@ -61,7 +61,7 @@ class NewRows:
     """The INSERTs of one transaction that were given ids, including those that a ROLLBACK TO has undone.
 
     An INSERT keeps its ids if it has returned them, or if a later result contains one of them. Any other INSERT gets
-    new ids at each rebase, so those are in commit order.
+    new ids at each revalidation, so those are in commit order.
     """
 
     def __init__(self) -> None:

@@ -385,7 +385,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._write_set.replay(execute, writes[start:end], is_same_state=is_same, renews=all_rows)
         self._script_base, self._applied = session.base, committed.applied
         self._is_replayed = self._is_unreported = True
-        self._pace.rebased(monotonic() - began)
+        self._pace.replayed_under_lease(monotonic() - began)
         self.deadline.postpone(monotonic() - began)
         return session
 

@@ -1,4 +1,4 @@
-"""A transaction's script: the record of statements and results that a rebase runs again and compares."""
+"""A transaction's script: the record of statements and results that a revalidation runs again and compares."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ..sqlite.text import QUERIES, traits
 from .counting import Inserted
 
 LIMIT = 64 * 1024 * 1024
-"""The approximate limit, in bytes, on a script's statements. A larger transaction cannot be rebased."""
+"""The approximate limit, in bytes, on a script's statements. A larger transaction cannot be revalidated."""
 
 KEPT_ROWS = 256
 """The number of rows at which a read's result is stored as a digest instead of as rows, to save memory."""
@@ -34,7 +34,7 @@ class Read:
     The clock and seed in ``statement`` make the read repeatable. ``count`` is the number of rows read, and
     ``complete`` is true if the read ran to the end. ``code`` and ``kind`` come from the StatementError that ended the
     read, or are 0 and "". The rows of a small result are kept, since the application holds the rows anyway and most
-    transactions are never rebased. A large result is kept as a running digest, so that memory stays bounded.
+    transactions are never revalidated. A large result is kept as a running digest, so that memory stays bounded.
     ``generator`` continues the random numbers of a half-read SELECT.
     """
 
@@ -139,7 +139,7 @@ class Script:
     A rollback to a savepoint removes no item, because an error within the savepoint may have decided the
     application's next step. The script lives in the process that runs the transaction, and so survives the exit of
     the host process. :data:`LIMIT` bounds the memory: a larger script is discarded, and the transaction can no longer
-    be rebased.
+    be revalidated.
     """
 
     def __init__(self) -> None:

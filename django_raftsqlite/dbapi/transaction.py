@@ -4,12 +4,12 @@ These are the values of :class:`State`::
 
                  a read                  a write, or a locking read
     BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_TURN ◄─────────────┐
-                │                                            ▲  │ │                │ rebase
+                │                                            ▲  │ │                │ revalidate
                 └────────────────────────────────────────────┘  │ └► STEPPED_ASIDE ┤
                   a write, a locking read, or any statement     │    (idle)        │
                   in an immediate mode                          └► WAITS_FOR_ROW ──┘
 
-    any state ── a failed rebase, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
+    any state ── a failed revalidate, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
     any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
 
 A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY unless it
@@ -65,7 +65,7 @@ class State(Enum):
     HAS_TURN = auto()
     """The transaction runs on scratch. If the host has revoked the turn, the next statement finds that out."""
     STEPPED_ASIDE = auto()
-    """The transaction has ended its turn, and its next statement rebases it."""
+    """The transaction has ended its turn, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
     """A statement or COMMIT has met a row lock, and runs again when the row is free."""
     LOST = auto()
@@ -86,14 +86,15 @@ class Transaction(ABC):
 
     ``reader`` holds the snapshot, which ``base`` identifies, until the write ``session`` replaces it. If the session
     becomes invalid (the database, the leader or the host changed, or the lease was recalled), the transaction is
-    *rebased*: the script runs again on the newest state, and the transaction continues if all results are the same.
+    *revalidated*: the script runs again on the newest state, and the transaction continues if all results are the
+    same.
 
     Invariants: ``_script`` holds every result that the application saw, in order. ``_net`` holds the statements that
     COMMIT sends, and never a write that was rolled back. ``lost`` is the failure that led to the state LOST.
     ``committed`` is true if the transaction has committed a change, and ``defines`` if it has run a schema change.
 
-    The node may end a snapshot that is too old. The next read or write then rebases the transaction, and COMMIT ends
-    the transaction normally.
+    The node may end a snapshot that is too old. The next read or write then revalidates the transaction, and COMMIT
+    ends the transaction normally.
 
     ``policy`` is the only record of the transaction's mode.
 
@@ -134,7 +135,7 @@ class Transaction(ABC):
         self.over = False
         self.committed = False
         self.has_read = False  # without a snapshot, as at read committed
-        self._waited = 0.0  # the seconds spent in waits for other writers, and in rebases
+        self._waited = 0.0  # the seconds spent in waits for other writers, and in revalidates
         self._queued: float | None = None  # when the present wait for the turn began
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
@@ -300,7 +301,7 @@ class Transaction(ABC):
         return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
-        """Record a read that scratch could not repeat, so that any later rebase fails with the reason ``why``."""
+        """Record a read that scratch could not repeat, so that any later revalidation fails with the reason ``why``."""
         self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:
@@ -435,7 +436,7 @@ class Transaction(ABC):
         return session
 
     def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
-        """Rebase the transaction, and return the write session on which the script ran again.
+        """Revalidate the transaction, and return the write session on which the script ran again.
 
         ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled scratch back to
         apply log entries but kept the lease, so ``session`` is resumed. After any other error, a new session is
@@ -500,7 +501,7 @@ class Transaction(ABC):
                 "committed and it can be retried as a whole"
             )
 
-    def _rebase(self, cause: Exception) -> None:
+    def _revalidate(self, cause: Exception) -> None:
         """Run the script again on the newest state, after the error ``cause`` invalidated the write session.
 
         If that fails for any reason, the transaction is rolled back and accepts only ROLLBACK.
@@ -529,7 +530,7 @@ class Transaction(ABC):
         """Run a statement on the write session, and record the statement in the script.
 
         Raise PEP 249's exceptions. ``inserted`` is set to the new rowid, if any. A failure may roll back the whole
-        transaction. With ``skip_locked``, an empty result is not recorded, so a rebase may find rows without a
+        transaction. With ``skip_locked``, an empty result is not recorded, so a revalidation may find rows without a
         conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
         """
         statement = Statement(sql, parameters, *self._moment(), counts=counts)
@@ -585,9 +586,9 @@ class Transaction(ABC):
             except RowLocked as blocked:
                 if nowait:
                     raise LeaseTimeout(f"database is locked (NOWAIT): a row is locked by {blocked.by}") from None
-                self._rebase(blocked)
+                self._revalidate(blocked)
             except (Moved, LeaseLost, HostLost) as error:
-                self._rebase(error)
+                self._revalidate(error)
             except BaseException as error:
                 # The statement may or may not have run.
                 self._lose(error)
@@ -703,11 +704,11 @@ class Transaction(ABC):
             try:
                 self._send_commit(self.session, [step.statement for step in self._net])
             except RowLocked as blocked:
-                self._rebase(blocked)
+                self._revalidate(blocked)
             except (Moved, LeaseLost, HostLost) as error:
                 if monotonic() >= self.deadline.for_statement():
                     raise not_in_time(error) from error
-                self._rebase(error)
+                self._revalidate(error)
             else:
                 self.seen = None
                 return

@@ -487,7 +487,7 @@ def _run(connection: Connection, asked: Asked) -> reading.Answer:
 
 
 def _result(answer: reading.Answer) -> Result:
-    """Convert ``answer`` to a Result. Call this after the transaction has ended, as a rebase can change the rowid."""
+    """Convert ``answer`` to a Result. Call this after the transaction has ended, as a rerun can change the rowid."""
     lastrowid = None if answer.inserted is None else answer.inserted.observe()
     columns = tuple(Column(*column) for column in answer.columns)
     return Result(columns or None, answer.rows, answer.rowcount, lastrowid)

@@ -157,7 +157,7 @@ class Shopper:
             self._client.learn(operation, key, value + 1)
 
     def _invoice(self, operation: int, key: int) -> int:
-        """Draw a number by an UPDATE and a plain read, which a rebase does not repeat."""
+        """Draw a number by an UPDATE and a plain read, which a revalidation does not repeat."""
         self._rows("UPDATE counter SET n = n + 1 WHERE k = ?", key)
         ((value,),) = self._rows("SELECT n - 1 FROM counter WHERE k = ?", key)
         self._pause()

@@ -25,7 +25,7 @@ def read_from_file(
 ) -> Answer | None:
     """Run ``select`` on a reader that sees the state of the write session. Return None if there is no such reader."""
     for _ in range(_ATTEMPTS):
-        transaction.execute("SELECT 1", None, writes=False)  # rebases the transaction if its session is outdated
+        transaction.execute("SELECT 1", None, writes=False)  # revalidates the transaction if its session is outdated
         assert transaction.session is not None
         base = transaction.session.base
         try:  # Scratch may show COMMITs that are still under way.
@@ -38,7 +38,7 @@ def read_from_file(
         try:
             if read_base(reader.connection) == base:
                 answer = select(reader)
-                readers.drain()  # a rebase must compare all rows
+                readers.drain()  # a revalidation must compare all rows
                 return answer
         finally:
             if reader.connection.in_transaction:

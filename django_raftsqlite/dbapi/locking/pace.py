@@ -83,7 +83,7 @@ class Pace:
         self._pause, self._awaited_since = min(seconds, _COUNTED_PAUSE_SECONDS), inf
         self._was_busy, self._overhead = is_busy or self._cost > WAIT_SECONDS, 0.0
 
-    def rebased(self, seconds: float) -> None:
+    def replayed_under_lease(self, seconds: float) -> None:
         """Record how long it took to replay the write set on scratch."""
         if self._pause is not None:
             self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()

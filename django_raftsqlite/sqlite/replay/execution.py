@@ -53,7 +53,7 @@ class RowHash:
 def hashing(query: Statement, limit: int) -> Statement:
     """Return a query whose only row is the :class:`RowHash` of the first ``limit`` rows of ``query``.
 
-    A rebase compares a large result in this way without holding it in memory. No such statement enters the log.
+    A revalidation compares a large result in this way without holding it in memory. No such statement enters the log.
     """
     return query._replace(expect=_HASHING + str(limit).encode())
 

@@ -424,7 +424,7 @@ def test_an_immediate_transaction_waits_for_all_holders_and_new_ones_wait_behind
 
 @pytest.mark.parametrize("before", [0, 1], ids=["before its write", "after its write"])
 @under_the_lease
-def test_a_rebase_never_puts_a_transaction_with_locks_behind_one_that_waits_for_a_table(site, before):
+def test_a_revalidation_never_puts_a_transaction_with_locks_behind_one_that_waits_for_a_table(site, before):
     site.rows("CREATE VIEW offer AS SELECT * FROM item")
     holder, early = site.begin(FIRST), site.begin()
     waiter = site.start(site.begin().execute, f"SELECT sum(n) FROM offer {FOR_UPDATE}")

@@ -67,7 +67,7 @@ def test_few_rows_need_no_file(connection, monkeypatch):
     assert spooled(connection).fetchall() == ALL
 
 
-def test_neither_the_rows_nor_their_check_in_a_rebase_need_much_memory(connection, node):
+def test_neither_the_rows_nor_their_check_in_a_revalidation_need_much_memory(connection, node):
     with little_memory():
         cursor = spooled(connection, WIDE)
         node.foreign("UPDATE t SET a = 5 WHERE id = 2")
@@ -80,7 +80,7 @@ def test_neither_the_rows_nor_their_check_in_a_rebase_need_much_memory(connectio
     "change",
     ["DELETE FROM t WHERE id = 1000", "INSERT INTO t(id) VALUES (1001)", "UPDATE t SET id = 1001 WHERE id = 1000"],
 )
-def test_a_rebase_compares_the_rows_that_are_still_unread(connection, node, change):
+def test_a_revalidation_compares_the_rows_that_are_still_unread(connection, node, change):
     cursor = spooled(connection)
     node.foreign(change)
     with pytest.raises(TransactionConflict, match=SELECT):
@@ -88,7 +88,7 @@ def test_a_rebase_compares_the_rows_that_are_still_unread(connection, node, chan
     assert cursor.fetchall() == ALL
 
 
-def test_random_numbers_do_not_repeat_within_a_select_but_do_in_a_rebase(connection, node):
+def test_random_numbers_do_not_repeat_within_a_select_but_do_in_a_revalidation(connection, node):
     cursor = spooled(connection, "SELECT random() FROM t")
     assert len(set(cursor)) == ROWS
     node.foreign("UPDATE t SET a = 5 WHERE id = 2")

@@ -92,7 +92,7 @@ def test_a_node_that_cannot_be_asked_is_down_and_has_no_other_figure(
 
 
 @pytest.mark.setups("sqlite")
-def test_a_conflict_and_a_rebase_are_counted(database: Any, elsewhere: Any) -> None:
+def test_a_conflict_and_a_revalidation_are_counted(database: Any, elsewhere: Any) -> None:
     from ledger.models import Event
 
     from django_raftsqlite import TransactionConflict
