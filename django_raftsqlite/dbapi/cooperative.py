@@ -82,7 +82,7 @@ class CooperativeTransaction(Transaction):
         late = node.config.lease_timeout if steps_aside is StepsAside.LATE else None
         pause = FIRST_PAUSE_SECONDS if steps_aside >= StepsAside.SOON else late
         patience = deadline.limits.patience
-        self._allowance = self._allowance._replace(pause=pause or inf, patience=patience)
+        self._timeouts = self._timeouts._replace(pause=pause or inf, patience=patience)
         self._patient = patient
         self._must_stay = must_stay
         self._has_lock_manager = has_lock_manager
@@ -252,7 +252,7 @@ class CooperativeTransaction(Transaction):
         if self.session is None or self.state is not State.HAS_TURN:
             return None
         # The host takes local reads for idleness, so they end before it would ask the transaction to step aside.
-        unseen = min(self._allowance_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
+        unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
         statement = Statement(sql, parameters, *self._moment())
@@ -273,7 +273,7 @@ class CooperativeTransaction(Transaction):
         self._answered = -inf  # the next statement shows the host that the transaction is busy
         if self._mutex.acquire(blocking=False):
             try:
-                if monotonic() - self._read_locally_at >= min(self._allowance.pause, UNSEEN_SECONDS):
+                if monotonic() - self._read_locally_at >= min(self._timeouts.pause, UNSEEN_SECONDS):
                     self.step_aside()
             finally:
                 self._mutex.release()
@@ -292,7 +292,7 @@ class CooperativeTransaction(Transaction):
 
     def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
         if urgency is Urgency.NONE:
-            session.allow(self._allowance_for_host())
+            session.allow(self._timeouts_for_host())
             return
         if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
             pins = self._pins(session, locked=self.policy.locks_rows)
@@ -304,7 +304,7 @@ class CooperativeTransaction(Transaction):
         if self._steps_aside_soon or self.policy.locks_rows:
             self.lock()
         else:
-            self._follow(self.policy.staying(), self._allowance)
+            self._follow(self.policy.staying(), self._timeouts)
 
     def _why_not_repeatable(self) -> str:
         """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
@@ -324,7 +324,7 @@ class CooperativeTransaction(Transaction):
         """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the turn."""
         self._ended_session = session
         if self._steps_aside_soon:
-            self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
+            self._timeouts = self._timeouts._replace(pause=min(2 * self._timeouts.pause, MAX_PAUSE_SECONDS))
         try:
             if keeps_rows:
                 with suppress(RowLocked):  # the revalidation waits for that row

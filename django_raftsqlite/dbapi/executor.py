@@ -25,7 +25,7 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
 )
-from ..node.api import Allowance, LeaseLost, Moved, NeedsTrial, Node
+from ..node.api import LeaseLost, LockTimeouts, Moved, NeedsTrial, Node
 from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
@@ -499,8 +499,8 @@ class Executor:
         A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
         if the caller should run the write again.
         """
-        allowance = Allowance(self.timeout, deadline.limits.statement, autocommit=True)
-        transaction = self.transaction = self._new(mode, deadline, allowance=allowance)
+        timeouts = LockTimeouts(self.timeout, deadline.limits.statement, autocommit=True)
+        transaction = self.transaction = self._new(mode, deadline, timeouts=timeouts)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:

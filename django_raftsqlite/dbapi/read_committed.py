@@ -138,7 +138,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if not self._has_write_set:
             if monotonic() > self._yields_from and not self.policy.exclusive:
                 self._yields_from = inf
-                self._follow(self.policy._replace(steps_aside=StepsAside.SOON), self._allowance)
+                self._follow(self.policy._replace(steps_aside=StepsAside.SOON), self._timeouts)
             return super().execute(sql, parameters, writes=writes, **options)
         counts, nowait = options.get("counts"), options.get("nowait", False)
         with self._mutex:
@@ -361,7 +361,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._report_locks()
             self._forget_view()
             if self._work >= JOB_WORK:
-                self._allowance = self._allowance._replace(pause=MAX_PAUSE_SECONDS)
+                self._timeouts = self._timeouts._replace(pause=MAX_PAUSE_SECONDS)
             began = monotonic()
             session = self.session = self._begin(self.deadline.for_turn())
             self._waited += monotonic() - began
@@ -493,7 +493,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._report_locks()
         finally:
             self._end_session()
-        self._allowance = self._allowance._replace(pause=min(2 * self._allowance.pause, MAX_PAUSE_SECONDS))
+        self._timeouts = self._timeouts._replace(pause=min(2 * self._timeouts.pause, MAX_PAUSE_SECONDS))
         self._pace.paused(monotonic() - began, is_busy=is_busy)
 
     def _begin_statement(self) -> None:

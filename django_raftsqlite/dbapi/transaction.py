@@ -34,7 +34,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Allowance, Author, Ended, LeaseLost, Moved, Node, StepsAside, WriteSession
+from ..node.api import Author, Ended, LeaseLost, LockTimeouts, Moved, Node, StepsAside, WriteSession
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
@@ -98,7 +98,7 @@ class Transaction(ABC):
 
     ``policy`` is the only record of the transaction's mode.
 
-    ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``allowance``
+    ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
     limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
     functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
     on which a statement ran on scratch, and ``new_rows`` has the ids that the transaction was given. ``deadline``
@@ -113,7 +113,7 @@ class Transaction(ABC):
         *,
         policy: Policy = POLICIES[Mode.DEFERRED],
         implicit: bool = False,
-        allowance: Allowance | None = None,
+        timeouts: LockTimeouts | None = None,
         fences: Sequence[Fence] = (),
     ) -> None:
         self._node = node
@@ -122,7 +122,7 @@ class Transaction(ABC):
         self._readers = readers
         self._mutex = readers.lock  # which keeps the watcher's thread from ending the turn
         self._implicit = implicit
-        self._allowance = Allowance(wanted=self._timeout) if allowance is None else allowance
+        self._timeouts = LockTimeouts(wanted=self._timeout) if timeouts is None else timeouts
         self._seed = secrets.randbits(63)
         self._id = f"{self._seed & 0xFFFFFFFF:08x}"
         self._began = monotonic()
@@ -157,7 +157,7 @@ class Transaction(ABC):
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
         if self.policy.reads_take_turn:
-            self._allowance = self._idling_longer()
+            self._timeouts = self._idling_longer()
 
     @property
     def state(self) -> State:
@@ -232,7 +232,7 @@ class Transaction(ABC):
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
         with self._mutex:
-            self._follow(self.policy.keeping_turn(has_begun=self.is_writing), Allowance(idle=inf))
+            self._follow(self.policy.keeping_turn(has_begun=self.is_writing), LockTimeouts(idle=inf))
 
     def lock(self) -> None:
         """Let the transaction keep the write lease while idle, instead of yielding to waiting writers.
@@ -242,26 +242,26 @@ class Transaction(ABC):
         """
         self._follow(self.policy.staying(), self._idling_longer())
 
-    def _idling_longer(self) -> Allowance:
+    def _idling_longer(self) -> LockTimeouts:
         idle = 0.0 if self._node.config.fixed_lease_timeout else self.deadline.limits.statement
-        return self._allowance._replace(idle=max(idle, self._allowance.idle))
+        return self._timeouts._replace(idle=max(idle, self._timeouts.idle))
 
-    def _allowance_for_host(self) -> Allowance:
+    def _timeouts_for_host(self) -> LockTimeouts:
         if self.policy.steps_aside is StepsAside.NEVER:
-            return self._allowance.staying()
-        return self._allowance._replace(steps_aside=self.policy.steps_aside)
+            return self._timeouts.staying()
+        return self._timeouts._replace(steps_aside=self.policy.steps_aside)
 
-    def _follow(self, policy: Policy, allowance: Allowance) -> None:
+    def _follow(self, policy: Policy, timeouts: LockTimeouts) -> None:
         """Change the policy and the time limits, and tell the host."""
-        if (policy, allowance) == (self.policy, self._allowance):
+        if (policy, timeouts) == (self.policy, self._timeouts):
             return
-        self.policy, self._allowance = policy, allowance
+        self.policy, self._timeouts = policy, timeouts
         if self.session is None:
             return
         try:
-            self.session.allow(self._allowance_for_host())
+            self.session.allow(self._timeouts_for_host())
         except (LeaseLost, HostLost):
-            pass  # The next statement begins another session, with this allowance.
+            pass  # The next statement begins another session, with these timeouts.
         except BaseException as error:
             self._lose(error)
             raise
@@ -395,7 +395,7 @@ class Transaction(ABC):
                     reason=self._reason,
                     timeout=timeout,
                     nowait=nowait,
-                    allowance=self._allowance_for_host(),
+                    timeouts=self._timeouts_for_host(),
                     author=author,
                 )
             except Ended as error:
@@ -666,7 +666,7 @@ class Transaction(ABC):
         """Run COMMIT. This ends the transaction, unless a deferred foreign key violation raises IntegrityError."""
         self.check()
         self._latest = "COMMIT"
-        if not self._allowance.autocommit:  # the COMMIT of an autocommit write is part of that statement
+        if not self._timeouts.autocommit:  # the COMMIT of an autocommit write is part of that statement
             self.deadline.restart()
         changed = self.has_written
         try:

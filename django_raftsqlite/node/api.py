@@ -219,7 +219,7 @@ class StepsAside(IntEnum):
     """After one such pause. Short pauses do not add up, since the transaction also steps aside between statements."""
 
 
-class Allowance(NamedTuple):
+class LockTimeouts(NamedTuple):
     """The policy and the time limits, in seconds, of a transaction that holds the write lease.
 
     - ``wanted`` is the longest time that a statement may run while other writers wait. This applies to an
@@ -241,15 +241,15 @@ class Allowance(NamedTuple):
     patience: float = 0.0
     autocommit: bool = False
 
-    def staying(self) -> Allowance:
+    def staying(self) -> LockTimeouts:
         """Return the same limits for a transaction that no longer steps aside."""
         return self._replace(steps_aside=StepsAside.NEVER, pause=inf)
 
 
-UNLIMITED = Allowance()
+UNLIMITED = LockTimeouts()
 
 MAX_PAUSE_SECONDS = 0.05
-"""The longest :attr:`Allowance.pause` of a transaction that steps aside soon."""
+"""The longest :attr:`LockTimeouts.pause` of a transaction that steps aside soon."""
 
 
 class Urgency(IntEnum):
@@ -345,7 +345,7 @@ class _Session(Protocol):
         This is needed after Moved, which means that the node rolled scratch back. Raises LeaseLost or HostLost.
         """
 
-    def allow(self, allowance: Allowance) -> None:
+    def allow(self, timeouts: LockTimeouts) -> None:
         """Replace the session's time limits for running statements and for idling. Raises LeaseLost or HostLost."""
 
     def step_aside(self) -> Urgency:
@@ -532,7 +532,7 @@ class Node(Protocol):
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> WriteSession:
         """Wait for the write lease, and return a session that runs a transaction on the newest state, on scratch.
@@ -681,7 +681,7 @@ class Backend(Protocol):
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> BackendSession: ...
 

@@ -20,7 +20,7 @@ from ..raft.members import ChangeRefused
 from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import ItemKind, Outcome, Status
 from ..sqlite.replay.locks import is_renewal
-from .api import NOBODY, UNLIMITED, Allowance, Author, Availability, LeaseLost, NodeConfig, Renewed
+from .api import NOBODY, UNLIMITED, Author, Availability, LeaseLost, LockTimeouts, NodeConfig, Renewed
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
@@ -296,10 +296,10 @@ class Calls:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> LocalSession:
-        turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, allowance=allowance, author=author)
+        turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, timeouts=timeouts, author=author)
         return self.begin_turn(turn, pragmas, timeout=timeout)
 
     def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:

@@ -19,11 +19,11 @@ from ..sqlite.tables import read_time
 from .api import (
     NOBODY,
     UNLIMITED,
-    Allowance,
     Author,
     Backend,
     BackendSession,
     LeaseLost,
+    LockTimeouts,
     Moved,
     NeedsTrial,
     NodeConfig,
@@ -160,14 +160,14 @@ class ProcessNode:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> Session:
         deadline = monotonic() + timeout
 
         def begin(backend: Backend, left: float) -> BackendSession:
             return backend.begin(
-                pragmas, reason=reason, timeout=left, nowait=nowait, allowance=allowance, author=author
+                pragmas, reason=reason, timeout=left, nowait=nowait, timeouts=timeouts, author=author
             )
 
         with tracing.span(tracing.LEASE_WAIT, self.config):
@@ -394,8 +394,8 @@ class Session:
     def resume(self) -> None:
         self._session.resume()
 
-    def allow(self, allowance: Allowance) -> None:
-        self._session.allow(allowance)
+    def allow(self, timeouts: LockTimeouts) -> None:
+        self._session.allow(timeouts)
 
     def step_aside(self) -> Urgency:
         return self._session.step_aside()

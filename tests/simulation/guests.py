@@ -184,8 +184,8 @@ class GuestSession:
     def step_aside(self) -> Any:
         return self._call(self._session.step_aside)
 
-    def allow(self, allowance: Any) -> None:
-        self._call(lambda: self._session.allow(allowance))
+    def allow(self, timeouts: Any) -> None:
+        self._call(lambda: self._session.allow(timeouts))
 
     @property
     def in_transaction(self) -> bool:

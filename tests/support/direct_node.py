@@ -17,10 +17,10 @@ from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalErro
 from django_raftsqlite.node.api import (
     NOBODY,
     UNLIMITED,
-    Allowance,
     Author,
     Conflict,
     LeaseLost,
+    LockTimeouts,
     Moved,
     NeedsTrial,
     NodeConfig,
@@ -176,7 +176,7 @@ class DirectNode:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> DirectSession:
         self._fail()
@@ -185,7 +185,7 @@ class DirectNode:
         try:
             with self._applying:
                 self._store_counters(ANY_TABLE)
-                self._holder = DirectSession(self, self._scratch, dict(pragmas), allowance, author)
+                self._holder = DirectSession(self, self._scratch, dict(pragmas), timeouts, author)
                 self.lock_manager.set_lease(self._holder.claim, is_open=False)
         except BaseException:
             self._lease.release()
@@ -336,9 +336,9 @@ class DirectSession:
     """A :class:`~django_raftsqlite.node.api.WriteSession` on the node's scratch."""
 
     def __init__(
-        self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int], allowance: Allowance, author: Author
+        self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int], timeouts: LockTimeouts, author: Author
     ) -> None:
-        self._allowance = allowance
+        self._timeouts = timeouts
         self._takes_locks = author.takes_locks
         self.meets_locks = bool(node.lock_manager.table.holders)
         self._node = node
@@ -374,10 +374,10 @@ class DirectSession:
     def step_aside(self) -> Urgency:
         if self._node.watcher.for_long:
             return Urgency.NOW
-        return Urgency.IF_SAFE if self._allowance.steps_aside is StepsAside.SOON else Urgency.NONE
+        return Urgency.IF_SAFE if self._timeouts.steps_aside is StepsAside.SOON else Urgency.NONE
 
-    def allow(self, allowance: Allowance) -> None:
-        self._allowance = allowance
+    def allow(self, timeouts: LockTimeouts) -> None:
+        self._timeouts = timeouts
 
     @property
     def in_transaction(self) -> bool:

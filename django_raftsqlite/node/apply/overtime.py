@@ -57,17 +57,17 @@ class Running:
         seconds = self.seconds
         if seconds > _CHECK_AFTER_SECONDS and turn.gone():
             return "the process that ran it has ended"
-        allowance = turn.timer.allowance
+        timeouts = turn.timer.timeouts
         if self.meant:
             return None
-        if seconds > allowance.at_most:
+        if seconds > timeouts.at_most:
             return _describe_interrupt(
                 seconds, 'it exceeded the sum of OPTIONS["timeout"] and OPTIONS["apply_timeout"]'
             )
-        if wanted and seconds > allowance.wanted and (allowance.autocommit or self._may_be_endless()):
-            if not allowance.patience:
+        if wanted and seconds > timeouts.wanted and (timeouts.autocommit or self._may_be_endless()):
+            if not timeouts.patience:
                 return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
-            if monotonic() - turn.timer.oldest_waiter > allowance.patience - _HANDOVER_SECONDS:
+            if monotonic() - turn.timer.oldest_waiter > timeouts.patience - _HANDOVER_SECONDS:
                 return _describe_interrupt(seconds, 'other writers have waited for OPTIONS["apply_timeout"]')
         return None
 

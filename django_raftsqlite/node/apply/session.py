@@ -10,7 +10,7 @@ from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
-from ..api import Allowance, LeaseLost, Urgency
+from ..api import LeaseLost, LockTimeouts, Urgency
 from ..cluster.lease import LeaseQueue, Turn
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
@@ -79,9 +79,9 @@ class LocalSession:
         self.base = self._enter()
         self._in_transaction = True
 
-    def allow(self, allowance: Allowance) -> None:
+    def allow(self, timeouts: LockTimeouts) -> None:
         """Replace the time limits for this transaction's statements."""
-        self._turn.timer.stay(allowance)
+        self._turn.timer.stay(timeouts)
 
     def step_aside(self) -> Urgency:
         return self._turn.timer.step_aside()

@@ -159,7 +159,7 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
-            if turn.timer.allowance.steps_aside == StepsAside.BUSY and _is_cheap_to_replay(statements, results):
+            if turn.timer.timeouts.steps_aside == StepsAside.BUSY and _is_cheap_to_replay(statements, results):
                 work.replayed = PINNED_SHARE
             return results, self._scratch.in_transaction
 

@@ -18,7 +18,7 @@ from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, 
 from ...exceptions import HostLost, OperationalError
 from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
 from ...sqlite.errors import StatementError
-from ..api import NOBODY, UNLIMITED, Allowance, Author, Availability, Backend, LeaseLost, NodeConfig, Urgency
+from ..api import NOBODY, UNLIMITED, Author, Availability, Backend, LeaseLost, LockTimeouts, NodeConfig, Urgency
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire
@@ -109,12 +109,12 @@ class AttachedNode:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> AttachedSession:
         sock = self._borrow_socket()
         try:
-            message = ["begin", dict(pragmas), reason, timeout, nowait, allowance, author]
+            message = ["begin", dict(pragmas), reason, timeout, nowait, timeouts, author]
             base, claim, meets_locks = self._converse(sock, message, timeout)
             session = AttachedSession(self, sock, Base(*base), claim, meets_locks)
             on_interruption(session._disconnect)
@@ -329,8 +329,8 @@ class AttachedSession:
         self.base = Base(*self._converse(["resume"], timeout))
         self._in_transaction = True
 
-    def allow(self, allowance: Allowance) -> None:
-        self._converse(["allow", allowance], self._node.config.timeout)
+    def allow(self, timeouts: LockTimeouts) -> None:
+        self._converse(["allow", timeouts], self._node.config.timeout)
 
     def step_aside(self) -> Urgency:
         return Urgency(self._converse(["step_aside"], self._node.config.timeout))

@@ -18,7 +18,7 @@ from ...common.shortages import is_reserved, log_shortage, outlives_shortages, s
 from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
-from ..api import Allowance, Author, Moved
+from ..api import Author, LockTimeouts, Moved
 from ..cluster.lease import Turn
 from ..requests import Request
 from ..status_types import NodeStatus
@@ -247,14 +247,14 @@ class _Connection:
         return encode_outcome(self._host.execute(_checked(request), timeout=timeout))
 
     def _begin(self, *arguments: Any, timeout: float) -> Any:
-        pragmas, reason, nowait, allowance, author = arguments
+        pragmas, reason, nowait, timeouts, author = arguments
         self._rollback()
         # The client sends nothing while a statement runs, so a readable socket means that the client has gone.
         turn = Turn(
             f"process {self.pid}",
             reason,
             nowait=nowait,
-            allowance=Allowance(*allowance),
+            timeouts=LockTimeouts(*timeouts),
             gone=lambda: wire.readable(self._socket, 0),
             author=Author(*author),
         )
@@ -272,8 +272,8 @@ class _Connection:
         session.resume()
         return tuple(session.base)
 
-    def _allow(self, allowance: Sequence[Any]) -> None:
-        self._need_session().allow(Allowance(*allowance))
+    def _allow(self, timeouts: Sequence[Any]) -> None:
+        self._need_session().allow(LockTimeouts(*timeouts))
 
     def _seal(self) -> Any:
         """End the transaction's statements and free the scratch connection, but keep the write lease for the commit.

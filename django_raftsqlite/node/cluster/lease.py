@@ -14,7 +14,7 @@ from operator import attrgetter
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
-from ..api import NOBODY, UNLIMITED, Allowance, Author, Ended, StepsAside
+from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, StepsAside
 from ..interfaces import Host
 from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
@@ -90,7 +90,7 @@ class Turn(Latch[int | TurnDenied]):
         what: str,
         *,
         nowait: bool = False,
-        allowance: Allowance = UNLIMITED,
+        timeouts: LockTimeouts = UNLIMITED,
         gone: Callable[[], bool] = lambda: False,
         author: Author = NOBODY,
     ) -> None:
@@ -98,7 +98,7 @@ class Turn(Latch[int | TurnDenied]):
         self.who = who
         self.what = " ".join(what.split())[:120]
         self.nowait = nowait
-        self.timer = TurnTimer(allowance, takes_locks=author.takes_locks)
+        self.timer = TurnTimer(timeouts, takes_locks=author.takes_locks)
         self.gone = gone
         self.author = author
         self.last = what
@@ -369,7 +369,7 @@ class LeaseQueue:
         turn = self._holder
         if turn is None:
             return None
-        soon = turn.timer.allowance.steps_aside >= StepsAside.SOON
+        soon = turn.timer.timeouts.steps_aside >= StepsAside.SOON
         if self.wanted or self._closes < inf or (self.contested and soon):
             turn.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
             return turn
@@ -421,9 +421,9 @@ class LeaseQueue:
             self._return()
 
     def _next_place(self) -> int:
-        autocommits = (place for place, turn in enumerate(self._waiting) if turn.timer.allowance.autocommit)
+        autocommits = (place for place, turn in enumerate(self._waiting) if turn.timer.timeouts.autocommit)
         place = next(autocommits, 0) if self._autocommit_is_due else 0
-        self._autocommit_is_due = not self._waiting[place].timer.allowance.autocommit
+        self._autocommit_is_due = not self._waiting[place].timer.timeouts.autocommit
         return place
 
     def _return(self) -> None:

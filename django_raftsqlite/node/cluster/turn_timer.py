@@ -6,7 +6,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...common.timing import GRACE_SECONDS, LOCKING_GRACE_SECONDS, OUTLIVES_HOST_SECONDS
-from ..api import MAX_PAUSE_SECONDS, Allowance, StepsAside, Urgency
+from ..api import MAX_PAUSE_SECONDS, LockTimeouts, StepsAside, Urgency
 
 ASK_AGAIN_SECONDS = 0.003
 PINNING_FACTOR = 20
@@ -18,7 +18,7 @@ class TurnTimer:
 
     Points in time are monotonic seconds. The transaction's thread reports its work:
 
-    - ``allowance`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
+    - ``timeouts`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
     - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on scratch.
 
@@ -36,19 +36,19 @@ class TurnTimer:
         "_idled",
         "_takes_locks",
         "_wanted_since",
-        "allowance",
         "busy",
         "oldest_waiter",
         "ran",
         "replay",
         "steps_aside",
+        "timeouts",
         "urgency",
         "used",
         "worked",
     )
 
-    def __init__(self, allowance: Allowance, *, takes_locks: bool) -> None:
-        self.allowance = allowance
+    def __init__(self, timeouts: LockTimeouts, *, takes_locks: bool) -> None:
+        self.timeouts = timeouts
         self._takes_locks = takes_locks
         self.ran = self.busy = self.steps_aside = False
         self.worked = self.replay = 0.0
@@ -82,9 +82,9 @@ class TurnTimer:
         self.steps_aside = True
         return self.urgency
 
-    def stay(self, allowance: Allowance) -> None:
+    def stay(self, timeouts: LockTimeouts) -> None:
         """Record that the transaction continues its turn, with these limits."""
-        self.allowance, self.urgency, self.steps_aside = allowance, Urgency.NONE, False
+        self.timeouts, self.urgency, self.steps_aside = timeouts, Urgency.NONE, False
 
     # ---- the lease queue
 
@@ -117,14 +117,14 @@ class TurnTimer:
 
     def limit(self, lease_timeout: float, closes: float) -> float:
         """Return the time at which the idle transaction must give up its turn, even if it then conflicts."""
-        idle = max(lease_timeout, self.allowance.idle)
-        if self.allowance.steps_aside >= StepsAside.SOON:
+        idle = max(lease_timeout, self.timeouts.idle)
+        if self.timeouts.steps_aside >= StepsAside.SOON:
             idle += self._pause
         return min(self.used + idle, closes)
 
     def due(self, limit: float) -> float:
         """Return the time at which the idle transaction should step aside: after one long pause, or many short."""
-        if self.allowance.steps_aside == StepsAside.BUSY:
+        if self.timeouts.steps_aside == StepsAside.BUSY:
             return min(self.used + self._pause, limit)
         in_all = max(self.used, self._wanted_since) + max(self._pause, 2 * MAX_PAUSE_SECONDS) - self._idled
         return min(self.used + self._pause, in_all, limit)
@@ -142,7 +142,7 @@ class TurnTimer:
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.
         """
-        return max(self.allowance.pause, 2 * self.replay)
+        return max(self.timeouts.pause, 2 * self.replay)
 
     @property
     def _reports_at(self) -> float:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.node.api import UNLIMITED, Allowance
+from django_raftsqlite.node.api import UNLIMITED, LockTimeouts
 from django_raftsqlite.node.apply.overtime import Running
 from django_raftsqlite.node.cluster.lease import Turn
 from tests.support.clocks import set_time
 
-BLOCK, TRIED = Allowance(5.0), Allowance(5.0, 65.0, autocommit=True)
+BLOCK, TRIED = LockTimeouts(5.0), LockTimeouts(5.0, 65.0, autocommit=True)
 SELECT, UPDATE = "SELECT count(*) FROM a, b, c", "UPDATE t SET x = 1"
 
 
 @pytest.mark.parametrize(
-    ("sql", "allowance", "seconds", "wanted", "why"),
+    ("sql", "timeouts", "seconds", "wanted", "why"),
     [
         (SELECT, BLOCK, 4, True, None),
         (SELECT, BLOCK, 6, True, 'OPTIONS["timeout"] while other writers were waiting'),
@@ -29,13 +29,13 @@ SELECT, UPDATE = "SELECT count(*) FROM a, b, c", "UPDATE t SET x = 1"
     ],
 )
 def test_a_statement_that_may_never_end_has_a_limit(
-    sql: str, allowance: Allowance, seconds: float, wanted: bool, why: str | None
+    sql: str, timeouts: LockTimeouts, seconds: float, wanted: bool, why: str | None
 ) -> None:
     """While others wait; and one in autocommit, which was not plain, in any case."""
     set_time(Running, monotonic=lambda: 100.0)
     running = Running(sql, meant=False)
     set_time(Running, monotonic=lambda: 100.0 + seconds)
-    found = running.overtime(Turn("a", "b", allowance=allowance), wanted=wanted)
+    found = running.overtime(Turn("a", "b", timeouts=timeouts), wanted=wanted)
     assert found is None if why is None else why in (found or "")
 
 
@@ -44,6 +44,6 @@ def test_a_table_may_be_rebuilt_for_as_long_as_it_takes_but_not_for_a_process_th
     set_time(Running, monotonic=lambda: 100.0)
     running = Running("INSERT INTO new SELECT * FROM old", meant=True)
     set_time(Running, monotonic=lambda: 1000.0)
-    assert running.overtime(Turn("a", "b", allowance=BLOCK), wanted=True) is None
-    gone = Turn("a", "b", allowance=BLOCK, gone=lambda: True)
+    assert running.overtime(Turn("a", "b", timeouts=BLOCK), wanted=True) is None
+    gone = Turn("a", "b", timeouts=BLOCK, gone=lambda: True)
     assert running.overtime(gone, wanted=False) == "the process that ran it has ended"

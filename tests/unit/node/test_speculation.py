@@ -10,7 +10,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.node.api import Allowance, LeaseLost, Moved
+from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
 from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, ScratchLane
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.requests import Request
@@ -165,7 +165,7 @@ def test_only_so_many_lie_below(lane: Lane) -> None:
 def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(lane: Lane) -> None:
     """Unlike one that was interrupted for apply, or for nothing."""
     turn, _ = lane.begin()
-    turn.timer.stay(Allowance(wanted=0.0))
+    turn.timer.stay(LockTimeouts(wanted=0.0))
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
     over = threading.Event()
 
