@@ -7,7 +7,7 @@
 - ``freshness.py``: the read levels, and the wait that each level requires.
 - ``transaction.py``: a transaction from BEGIN to COMMIT, with a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
-- ``cooperative.py``: stepping aside, which lets other writers run while a transaction is idle or waits for a row.
+- ``cooperative.py``: yielding, which lets other writers run while a transaction is idle or waits for a row.
 - ``read_committed.py``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.

@@ -204,7 +204,7 @@ class Connection:
         """Keep BEGIN IMMEDIATE and EXCLUSIVE from stopping other writers while :attr:`read_committed` is true.
 
         Libraries send these words because they see SQLite. Such a transaction then stays serializable, but waits only
-        for the rows that it touches, and steps aside while idle. :meth:`keep_turn` restores the usual meaning.
+        for the rows that it touches, and yields while idle. :meth:`keep_turn` restores the usual meaning.
         """
         self._executor.relaxes_immediate = True
 
@@ -234,7 +234,7 @@ class Connection:
             self._executor.transaction.keep_turn()
 
     def keep_turn_while(self, condition: Callable[[], bool]) -> None:
-        """Keep concurrent transactions from stepping aside for other writers whenever ``condition()`` is true.
+        """Keep concurrent transactions from yielding for other writers whenever ``condition()`` is true.
 
         ``condition`` is called from another thread.
         """

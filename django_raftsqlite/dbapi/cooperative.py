@@ -1,4 +1,4 @@
-"""Stepping aside: how a transaction ends its turn before its COMMIT, and keeps the ids of its new rows."""
+"""Yielding: how a transaction ends its turn before its COMMIT, and keeps the ids of its new rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..exceptions import CommitOutcomeUnknown, Error, HostLost
-from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, StepsAside, Urgency, WriteSession
+from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, Urgency, WriteSession, Yields
 from ..node.messages.locks import ANY_TABLE, Action, Owner, Reply
 from ..node.start.greenlets import who_replaced_threads
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
@@ -35,7 +35,7 @@ from .waiting.deadline import Deadline
 from .waiting.local_reads import LocalReads
 
 FIRST_PAUSE_SECONDS = 0.003
-"""The idle time after which a concurrent transaction first steps aside. It doubles up to MAX_PAUSE_SECONDS."""
+"""The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, and so does not learn whether it still has the turn."""
 WORK_UNIT = 100
@@ -46,7 +46,7 @@ _STATEMENT_WORK = 10
 
 
 class CooperativeTransaction(Transaction):
-    """A transaction that steps aside (releases its turn to write) when the host asks, or to wait for a row lock.
+    """A transaction that yields (releases its turn to write) when the host asks, or to wait for a row lock.
 
     The host asks when the transaction has been idle while other writers wait, and before the host exits. A
     concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``. A transaction that takes
@@ -57,13 +57,13 @@ class CooperativeTransaction(Transaction):
     name their ids.
 
     If other transactions have row locks, each statement's access set is compared with them. If the policy
-    ``locks_rows``, the transaction reports its own locks before it steps aside, so that other writers wait for them.
+    ``locks_rows``, the transaction reports its own locks before it yields, so that other writers wait for them.
 
     The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
     has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an exclusive mode
     waits for all row locks before it begins.
 
-    :meth:`step_aside` runs in a thread of the node's watcher. All methods run under the Connection's lock.
+    :meth:`yield_lock` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
 
     def __init__(
@@ -78,9 +78,9 @@ class CooperativeTransaction(Transaction):
         **options: Any,
     ) -> None:
         super().__init__(node, readers, deadline, **options)
-        steps_aside = self.policy.steps_aside
-        late = node.config.lease_timeout if steps_aside is StepsAside.LATE else None
-        pause = FIRST_PAUSE_SECONDS if steps_aside >= StepsAside.SOON else late
+        yields = self.policy.yields
+        late = node.config.lease_timeout if yields is Yields.LATE else None
+        pause = FIRST_PAUSE_SECONDS if yields >= Yields.SOON else late
         patience = deadline.limits.patience
         self._timeouts = self._timeouts._replace(pause=pause or inf, patience=patience)
         self._patient = patient
@@ -99,12 +99,12 @@ class CooperativeTransaction(Transaction):
         self._met_old_job = False
 
     @property
-    def _steps_aside_soon(self) -> bool:
-        return self.policy.steps_aside >= StepsAside.SOON
+    def _yields_soon(self) -> bool:
+        return self.policy.yields >= Yields.SOON
 
     def _author(self) -> Author:
         watcher = self._node.watcher
-        watcher.watch(self._id, self._step_aside_if_idle, at_once=self._steps_aside_soon)
+        watcher.watch(self._id, self._yield_if_idle, at_once=self._yields_soon)
         return super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows)
 
     def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
@@ -136,12 +136,12 @@ class CooperativeTransaction(Transaction):
         self._awaits_all_locks = is_exclusive and bool(self._locks.contended and self._locks.missing([EVERYTHING]))
 
     def _saw_the_newest(self) -> bool:
-        # After a step aside, the session's base belongs to the reservation of ids, not to the script.
+        # After yielding, the session's base belongs to the reservation of ids, not to the script.
         has_locks = self._own_locks is not None and self._locks.are_granted
-        return self.state is not State.STEPPED_ASIDE and not has_locks and super()._saw_the_newest()
+        return self.state is not State.YIELDED and not has_locks and super()._saw_the_newest()
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
-        if self.state is State.STEPPED_ASIDE:
+        if self.state is State.YIELDED:
             raise LeaseLost("the transaction has stepped aside")
         if self._own_locks is None:
             session.commit(statements, timeout=self._timeout, fences=self._fences)
@@ -228,7 +228,7 @@ class CooperativeTransaction(Transaction):
             raise still_locked(blocked.by)
         keeps_rows = (self.policy.locks_rows or self._latest == "COMMIT") and not self._old_jobs
         with suppress(LeaseLost, HostLost):
-            session.step_aside()
+            session.yield_lock()
             self._end_turn(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
         session.rollback()
         self._locks.end_lease()
@@ -251,7 +251,7 @@ class CooperativeTransaction(Transaction):
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
         if self.session is None or self.state is not State.HAS_TURN:
             return None
-        # The host takes local reads for idleness, so they end before it would ask the transaction to step aside.
+        # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
         unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
@@ -269,16 +269,16 @@ class CooperativeTransaction(Transaction):
 
     # ---- a pause
 
-    def _step_aside_if_idle(self) -> None:
+    def _yield_if_idle(self) -> None:
         self._answered = -inf  # the next statement shows the host that the transaction is busy
         if self._mutex.acquire(blocking=False):
             try:
                 if monotonic() - self._read_locally_at >= min(self._timeouts.pause, UNSEEN_SECONDS):
-                    self.step_aside()
+                    self.yield_lock()
             finally:
                 self._mutex.release()
 
-    def step_aside(self, at_least: Urgency = Urgency.NONE) -> None:
+    def yield_lock(self, at_least: Urgency = Urgency.NONE) -> None:
         """Release the turn if the host wants that.
 
         Errors are suppressed here. If one has harmed the transaction, the revalidation at the next statement fails.
@@ -288,9 +288,9 @@ class CooperativeTransaction(Transaction):
             if session is not None and self.state is State.HAS_TURN:
                 with suppress(Error, LeaseLost, apsw.Error):
                     self.deadline.restart()
-                    self._step_aside(session, max(session.step_aside(), at_least))
+                    self._yield_lock(session, max(session.yield_lock(), at_least))
 
-    def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
+    def _yield_lock(self, session: WriteSession, urgency: Urgency) -> None:
         if urgency is Urgency.NONE:
             session.allow(self._timeouts_for_host())
             return
@@ -301,7 +301,7 @@ class CooperativeTransaction(Transaction):
                 return
             why = "the ids of its rows cannot be reserved"
         self._stays_because = why
-        if self._steps_aside_soon or self.policy.locks_rows:
+        if self._yields_soon or self.policy.locks_rows:
             self.lock()
         else:
             self._follow(self.policy.staying(), self._timeouts)
@@ -312,7 +312,7 @@ class CooperativeTransaction(Transaction):
             return "it has changed the schema"
         if not self._script.repeatable:
             return f"{TOO_LARGE}, or it has used a table or function of one connection"
-        if self.policy.locks_rows and not (self._steps_aside_soon or self._has_lock_manager()):
+        if self.policy.locks_rows and not (self._yields_soon or self._has_lock_manager()):
             return "a member still runs an older release"
         return "it runs in a test case" if self._must_stay() else ""
 
@@ -323,7 +323,7 @@ class CooperativeTransaction(Transaction):
     def _end_turn(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
         """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the turn."""
         self._ended_session = session
-        if self._steps_aside_soon:
+        if self._yields_soon:
             self._timeouts = self._timeouts._replace(pause=min(2 * self._timeouts.pause, MAX_PAUSE_SECONDS))
         try:
             if keeps_rows:

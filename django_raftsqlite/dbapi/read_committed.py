@@ -22,9 +22,9 @@ from ..node.api import (
     LeaseLost,
     Moved,
     NeedsTrial,
-    StepsAside,
     Urgency,
     WriteSession,
+    Yields,
 )
 from ..node.messages.locks import MAX_LOCKS
 from ..sqlite.entry import AccessSet, NewIds, Parameters, Result, Statement, result_digest
@@ -99,7 +99,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if self.is_writing:
             return
         if not self.runs_side_by_side:
-            would_yield = self._steps_aside_soon and not self._must_stay()
+            would_yield = self._yields_soon and not self._must_stay()
             self.lock()
             super().write(pragmas, **options)
             self._yields_from = monotonic() + JOB_SECONDS if would_yield else inf
@@ -114,7 +114,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def runs_side_by_side(self) -> bool:
         if self.is_writing:
             return self._has_write_set
-        return self._steps_aside_soon and self._has_lock_manager() and not self._must_stay()
+        return self._yields_soon and self._has_lock_manager() and not self._must_stay()
 
     def is_unaffected(self, sql: str) -> bool:
         """Return whether a SELECT cannot depend on the write set, and if so, wait until it may run on a reader."""
@@ -138,7 +138,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if not self._has_write_set:
             if monotonic() > self._yields_from and not self.policy.exclusive:
                 self._yields_from = inf
-                self._follow(self.policy._replace(steps_aside=StepsAside.SOON), self._timeouts)
+                self._follow(self.policy._replace(yields=Yields.SOON), self._timeouts)
             return super().execute(sql, parameters, writes=writes, **options)
         counts, nowait = options.get("counts"), options.get("nowait", False)
         with self._mutex:
@@ -202,7 +202,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             run.finish()
 
     def _needs_lease(self) -> bool:
-        if self.session is not None or self._has_no_view or not self._steps_aside_soon:
+        if self.session is not None or self._has_no_view or not self._yields_soon:
             return True
         is_slow = self._work >= JOB_WORK and self._pace.wants_lease and bool(self.deadline.limits.patience)
         return is_slow or bool(self._write_set.doubt) or self._write_set.size > write_set.MAX_BYTES
@@ -431,9 +431,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     # ---- yielding the write lease
 
-    def _step_aside(self, session: WriteSession, urgency: Urgency) -> None:
+    def _yield_lock(self, session: WriteSession, urgency: Urgency) -> None:
         if not self._has_write_set or urgency is Urgency.NONE:
-            super()._step_aside(session, urgency)
+            super()._yield_lock(session, urgency)
             return
         try:
             # A short transaction lets others pass whenever it idles, since it would lose little by a conflict.
@@ -450,7 +450,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _yield_if_certain(self) -> None:
         """Let waiting writers pass, unless the transaction could then fail for a reason that PostgreSQL lacks."""
         self._pace.stayed()
-        if self._steps_aside_soon and self.deadline.limits.patience:
+        if self._yields_soon and self.deadline.limits.patience:
             is_awaited = self._pace.is_awaited
             self._stays_because = self._why_not_repeatable() or self._doubt()
             if not self._stays_because:
@@ -489,7 +489,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         try:
             if self.session is not None:
                 with suppress(LeaseLost, HostLost):
-                    self.session.step_aside()
+                    self.session.yield_lock()
             self._report_locks()
         finally:
             self._end_session()

@@ -5,7 +5,7 @@ These are the values of :class:`State`::
                  a read                  a write, or a locking read
     BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_TURN ◄─────────────┐
                 │                                            ▲  │ │                │ revalidate
-                └────────────────────────────────────────────┘  │ └► STEPPED_ASIDE ┤
+                └────────────────────────────────────────────┘  │ └► YIELDED ┤
                   a write, a locking read, or any statement     │    (idle)        │
                   in an immediate mode                          └► WAITS_FOR_ROW ──┘
 
@@ -34,7 +34,7 @@ import apsw
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
 from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Author, Ended, LeaseLost, LockTimeouts, Moved, Node, StepsAside, WriteSession
+from ..node.api import Author, Ended, LeaseLost, LockTimeouts, Moved, Node, WriteSession, Yields
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.service_tables import CREATES_NOTICES
@@ -64,7 +64,7 @@ class State(Enum):
     """The transaction reads from a snapshot of this node's file."""
     HAS_TURN = auto()
     """The transaction runs on scratch. If the host has revoked the turn, the next statement finds that out."""
-    STEPPED_ASIDE = auto()
+    YIELDED = auto()
     """The transaction has ended its turn, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
     """A statement or COMMIT has met a row lock, and runs again when the row is free."""
@@ -142,7 +142,7 @@ class Transaction(ABC):
         self.defines = self._depends_on_schema_change = False
         self.defer_foreign_keys = False
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
-        self._ended_session: WriteSession | None = None  # the session whose turn ended by stepping aside
+        self._ended_session: WriteSession | None = None  # the session whose turn ended by yielding
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
@@ -169,7 +169,7 @@ class Transaction(ABC):
         if self._waits_for_row:
             return State.WAITS_FOR_ROW
         if self.session is not None:
-            return State.STEPPED_ASIDE if self.session is self._ended_session else State.HAS_TURN
+            return State.YIELDED if self.session is self._ended_session else State.HAS_TURN
         return State.EMPTY if self.reader is None else State.SNAPSHOT
 
     @property
@@ -247,9 +247,9 @@ class Transaction(ABC):
         return self._timeouts._replace(idle=max(idle, self._timeouts.idle))
 
     def _timeouts_for_host(self) -> LockTimeouts:
-        if self.policy.steps_aside is StepsAside.NEVER:
+        if self.policy.yields is Yields.NEVER:
             return self._timeouts.staying()
-        return self._timeouts._replace(steps_aside=self.policy.steps_aside)
+        return self._timeouts._replace(yields=self.policy.yields)
 
     def _follow(self, policy: Policy, timeouts: LockTimeouts) -> None:
         """Change the policy and the time limits, and tell the host."""

@@ -207,7 +207,7 @@ class NodeConfig:
         return self.name.with_name(self.name.name + ".raft")
 
 
-class StepsAside(IntEnum):
+class Yields(IntEnum):
     """When a transaction gives up its turn to waiting writers, if it can continue afterwards."""
 
     NEVER = 0
@@ -216,7 +216,7 @@ class StepsAside(IntEnum):
     SOON = 2
     """When it has been idle for milliseconds, at once or in all, and also for requests about cluster-wide locks."""
     BUSY = 3
-    """After one such pause. Short pauses do not add up, since the transaction also steps aside between statements."""
+    """After one such pause. Short pauses do not add up, since the transaction also yields between statements."""
 
 
 class LockTimeouts(NamedTuple):
@@ -228,7 +228,7 @@ class LockTimeouts(NamedTuple):
       transaction has changed the schema.
     - ``idle`` is the longest time between two statements while other writers wait. The node's ``lease_timeout``
       applies instead if that is longer.
-    - ``steps_aside`` is the transaction's policy, and ``pause`` the idle time after which it next steps aside.
+    - ``yields`` is the transaction's policy, and ``pause`` the idle time after which it next yields.
     - ``patience`` is the time for which other writers wait beyond their timeout. ``wanted`` ends no statement before
       the oldest of them has waited about that long.
     """
@@ -236,24 +236,24 @@ class LockTimeouts(NamedTuple):
     wanted: float = inf
     at_most: float = inf
     idle: float = 0.0
-    steps_aside: StepsAside = StepsAside.NEVER
+    yields: Yields = Yields.NEVER
     pause: float = inf
     patience: float = 0.0
     autocommit: bool = False
 
     def staying(self) -> LockTimeouts:
-        """Return the same limits for a transaction that no longer steps aside."""
-        return self._replace(steps_aside=StepsAside.NEVER, pause=inf)
+        """Return the same limits for a transaction that no longer yields."""
+        return self._replace(yields=Yields.NEVER, pause=inf)
 
 
 UNLIMITED = LockTimeouts()
 
 MAX_PAUSE_SECONDS = 0.05
-"""The longest :attr:`LockTimeouts.pause` of a transaction that steps aside soon."""
+"""The longest :attr:`LockTimeouts.pause` of a transaction that yields soon."""
 
 
 class Urgency(IntEnum):
-    """How urgently the host wants a transaction to step aside: not at all, if it can continue later, or anyhow."""
+    """How urgently the host wants a transaction to yield: not at all, if it can continue later, or anyhow."""
 
     NONE = 0
     IF_SAFE = 1
@@ -348,8 +348,8 @@ class _Session(Protocol):
     def allow(self, timeouts: LockTimeouts) -> None:
         """Replace the session's time limits for running statements and for idling. Raises LeaseLost or HostLost."""
 
-    def step_aside(self) -> Urgency:
-        """Record that the transaction is stepping aside, so the coming rollback ends only this session.
+    def yield_lock(self) -> Urgency:
+        """Record that the transaction is yielding, so the coming rollback ends only this session.
 
         Return what the host has asked for. A transaction that stays after all calls :meth:`allow`.
         Raises LeaseLost or HostLost.
@@ -403,8 +403,8 @@ class Watcher(Protocol):
 
     id: str
 
-    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
-        """Call ``step_aside`` in another thread whenever this idle transaction keeps other writers waiting.
+    def watch(self, transaction: str, yield_lock: Callable[[], object], *, at_once: bool) -> None:
+        """Call ``yield_lock`` in another thread whenever this idle transaction keeps other writers waiting.
 
         Without ``at_once``, the watching begins a moment later, so that a short transaction costs nothing.
         """
@@ -690,7 +690,7 @@ class Backend(Protocol):
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> Sequence[Any]: ...
 
-    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
+    def next_to_yield(self, watcher: str, *, timeout: float) -> str:
         """Wait until one of a watcher's transactions should give up the turn, and return its id.
 
         A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's

@@ -337,11 +337,11 @@ class Calls:
         self._lease_queue.leave(turn)
         self._transactions.over(turn, how)
 
-    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
-        return self._lease_queue.next_to_step_aside(watcher, timeout)
+    def next_to_yield(self, watcher: str, *, timeout: float) -> str:
+        return self._lease_queue.next_to_yield(watcher, timeout)
 
     def end_turns(self) -> None:
-        """Let attached processes' transactions finish or step aside, because this process is about to exit."""
+        """Let attached processes' transactions finish or yield, because this process is about to exit."""
         self._lease_queue.close_after(LAST_TURN_SECONDS)
         holder, began = self._lease_queue.holder, monotonic()
         for turn in self._transactions.open_turns():

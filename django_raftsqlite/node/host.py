@@ -577,7 +577,7 @@ class HostedNode(Calls):
             self._update_successors()
 
     def _revoke_idle_turn(self, now: float) -> None:
-        """Revoke the turn of an idle transaction that fails to step aside, as when its process is frozen."""
+        """Revoke the turn of an idle transaction that fails to yield, as when its process is frozen."""
         turn = self._lease_queue.holder
         if turn is not None and self._lane.is_idle(turn) and self._lease_queue.is_overdue(turn, now):
             self._lease_queue.revoke(

@@ -397,8 +397,8 @@ class Session:
     def allow(self, timeouts: LockTimeouts) -> None:
         self._session.allow(timeouts)
 
-    def step_aside(self) -> Urgency:
-        return self._session.step_aside()
+    def yield_lock(self) -> Urgency:
+        return self._session.yield_lock()
 
     @property
     def in_transaction(self) -> bool:

@@ -16,14 +16,14 @@ from ..exceptions import OperationalError
 from .backends import RETRY_SECONDS, Backends
 
 POLL_SECONDS = 0.5
-"""The timeout of one long poll, which asks the host whether a transaction should step aside."""
+"""The timeout of one long poll, which asks the host whether a transaction should yield."""
 
 DELAY_SECONDS = 0.1
 """The age at which a transaction that is not concurrent is worth a poll."""
 
 
 class TurnWatcher:
-    """A thread that long-polls the host to learn which of this process's transactions should step aside.
+    """A thread that long-polls the host to learn which of this process's transactions should yield.
 
     Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
     it begins. The polling thread runs only while transactions are watched, and the host answers a poll early only
@@ -38,8 +38,8 @@ class TurnWatcher:
         self._thread: threading.Thread | None = None
         self._closed = False
 
-    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
-        """Call ``step_aside`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
+    def watch(self, transaction: str, yield_lock: Callable[[], object], *, at_once: bool) -> None:
+        """Call ``yield_lock`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             if self._thread is None and not self._closed:
@@ -49,7 +49,7 @@ class TurnWatcher:
                     self._thread = thread
                 except RuntimeError as error:  # no thread is available, so the host would revoke the turn instead
                     raise_if_interruption(error)
-            self._watched[transaction] = step_aside, -inf if at_once else monotonic() + DELAY_SECONDS
+            self._watched[transaction] = yield_lock, -inf if at_once else monotonic() + DELAY_SECONDS
             if at_once:
                 self._mutex.notify()
 
@@ -70,7 +70,7 @@ class TurnWatcher:
         while self._await_need():
             try:
                 transaction = self._backends.call_idempotent(
-                    lambda backend, left: backend.next_to_step_aside(self.id, timeout=left),
+                    lambda backend, left: backend.next_to_yield(self.id, timeout=left),
                     monotonic() + POLL_SECONDS,
                 )
             except OperationalError:  # without a host, no transaction has a turn

@@ -11,8 +11,8 @@ from .text import traits
 
 _DELETING = frozenset({"DELETE", "DROP"})
 _NEUTRAL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK", "SELECT"})
-_STEPPING_ASIDE = re.compile(r"(?:UPDATE|INSERT INTO) sqlite_sequence\b|INSERT OR REPLACE INTO _raftsqlite_meta\b")
-"""The pattern of the statements with which a transaction reserves ids and publishes row locks when it steps aside."""
+_YIELDING = re.compile(r"(?:UPDATE|INSERT INTO) sqlite_sequence\b|INSERT OR REPLACE INTO _raftsqlite_meta\b")
+"""The pattern of the statements with which a transaction reserves ids and publishes row locks when it yields."""
 
 
 class Cleanup(Enum):
@@ -38,7 +38,7 @@ def cleanup_in(item: Item) -> Cleanup:
         verb = traits(sql).verb
         if verb in _DELETING:
             deletes = True
-        elif verb not in _NEUTRAL and not BOOKKEEPING.match(sql) and not _STEPPING_ASIDE.match(sql):
+        elif verb not in _NEUTRAL and not BOOKKEEPING.match(sql) and not _YIELDING.match(sql):
             writes = True
     if not writes:
         return Cleanup.ONLY

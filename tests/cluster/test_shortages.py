@@ -229,7 +229,7 @@ def test_a_lock_is_renewed_again_after_a_shortage(trio):
 
 def test_concurrent_transactions_are_watched_again_after_a_shortage(trio, monkeypatch):
     watcher, called = trio.nodes[0].watcher, threading.Event()
-    monkeypatch.setattr(trio.host(0), "next_to_step_aside", lambda *_, **__: "one")
+    monkeypatch.setattr(trio.host(0), "next_to_yield", lambda *_, **__: "one")
     with without_threads():
         watcher.watch("one", called.set, at_once=True)
     with fails_once(threading.Thread, "start", NO_THREAD, thread="raftsqlite-turns"):

@@ -109,7 +109,7 @@ class Site:
                 watched(self._read)
             if phase == "wait":
                 self.holder.executescript(f"BEGIN; UPDATE item SET open = open WHERE id = {HELD}")
-                self.holder.transaction.step_aside(Urgency.NOW)
+                self.holder.transaction.yield_lock(Urgency.NOW)
                 self._beside.append(self._pool.submit(self._release_row))
             if phase in {"pause", "return"}:
                 self.connection.connection.transaction._has_no_view = True  # so it runs as a long job does
@@ -119,7 +119,7 @@ class Site:
             if phase == "pause":
                 with mock.patch.object(Pace, "is_due", True):
                     watched(lambda: self._add(0))
-            self.connection.connection.transaction.step_aside(Urgency.NOW)
+            self.connection.connection.transaction.yield_lock(Urgency.NOW)
             step("return", lambda: self._add(2))
             if phase == "rollback":
                 transaction.set_rollback(True, self.alias)

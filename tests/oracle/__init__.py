@@ -2,7 +2,7 @@
 
 - ``models.py`` and ``operations.py``: a small shop, and what its code does. Only client processes import them.
 - ``client.py``: a thread that runs a random program, and pauses before each SQL statement.
-- ``busy.py``: makes the clients' transactions step aside after every statement, as long jobs do.
+- ``busy.py``: makes the clients' transactions yield after every statement, as long jobs do.
 - ``databases.py``: the two databases with their clients, and how to see that a client waits for a lock.
 - ``schedules.py``: runs one seed on one database, and records a trace.
 - ``differences.py``: compares the traces, and recognizes the differences that the manual lists.

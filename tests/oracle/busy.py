@@ -1,4 +1,4 @@
-"""Busy transactions: they step aside after every statement, with limits so low that a few rows take every path.
+"""Busy transactions: they yield after every statement, with limits so low that a few rows take every path.
 
 The functions run in the clients' processes. A test can also switch off one of the protections that such a
 transaction needs, to see that the comparison notices.
@@ -54,8 +54,8 @@ def lower_limits(seed: int, fault: str | None) -> None:
         _patches.enter_context(mock.patch.object(owner, name, value))
 
 
-def step_aside() -> None:
-    """Let the open transaction, if any, step aside as it does when writers have waited for long enough."""
+def yield_lock() -> None:
+    """Let the open transaction, if any, yield as it does when writers have waited for long enough."""
     driver = connection.connection
     with driver.lock:
         if driver.transaction is not None and driver.transaction.lost is None:
@@ -64,7 +64,7 @@ def step_aside() -> None:
 
 
 def hold(seed: int) -> None:
-    """Begin a transaction that locks all products in some way, and steps aside."""
+    """Begin a transaction that locks all products in some way, and yields."""
     transaction.set_autocommit(False)
     products = Product.objects.all()
     Random(f"hold {seed}").choice(
@@ -74,7 +74,7 @@ def hold(seed: int) -> None:
             lambda: [products.filter(pk=pk).update(amount=9) for pk in (2, 3, 1)],
         ]
     )()
-    step_aside()
+    yield_lock()
 
 
 def intrude(seed: int) -> None:

@@ -141,8 +141,8 @@ class Client:
 
         self._imitations = imitations
         connection.commit = partial(self._commit, connection.commit)
-        steps_aside = busy and connection.vendor != "postgresql"
-        with connection.execute_wrapper(self._execute_and_step_aside if steps_aside else self._execute):
+        yields = busy and connection.vendor != "postgresql"
+        with connection.execute_wrapper(self._execute_and_yield_lock if yields else self._execute):
             for part in program(seed, number, busy=busy):
                 self._try(part)
         del connection.commit
@@ -186,13 +186,13 @@ class Client:
             raise IntegrityError("foreign key")
         commit()
 
-    def _execute_and_step_aside(self, *arguments: Any) -> Any:
-        from .busy import step_aside
+    def _execute_and_yield_lock(self, *arguments: Any) -> Any:
+        from .busy import yield_lock
 
         try:
             return self._execute(*arguments)
         finally:
-            step_aside()
+            yield_lock()
 
     def _execute(self, execute: Callable[..., Any], sql: str, parameters: Any, *more: Any) -> Any:
         if sql.startswith("RELEASE") and connection.vendor == "postgresql":

@@ -38,7 +38,7 @@ class Database(ABC):
         self._pipes: dict[str, Connection] = {}
         self.imitations: tuple[Imitation, ...] = ()
         self.reports: dict[str, Report] = {}
-        self.busy = False  # whether the programs have loops, and transactions step aside after every statement
+        self.busy = False  # whether the programs have loops, and transactions yield after every statement
 
     def _start_process(self, database: dict[str, Any], clients: str) -> None:
         context, theirs = multiprocessing.get_context("spawn"), {}

@@ -83,8 +83,8 @@ class GuestBackend:
                 self._machine.world.spawn(self._machine.process, begun[0].rollback, "drop")
             raise
 
-    def next_to_step_aside(self, watcher: str, *, timeout: float) -> str:
-        return self._call(lambda: self._host.next_to_step_aside(watcher, timeout=timeout))
+    def next_to_yield(self, watcher: str, *, timeout: float) -> str:
+        return self._call(lambda: self._host.next_to_yield(watcher, timeout=timeout))
 
     def permit_reads(self, *, timeout: float) -> None:
         self._call(lambda: self._host.permit_reads(timeout=timeout))
@@ -181,8 +181,8 @@ class GuestSession:
         self.base = self._session.base
         self._in_transaction = True
 
-    def step_aside(self) -> Any:
-        return self._call(self._session.step_aside)
+    def yield_lock(self) -> Any:
+        return self._call(self._session.yield_lock)
 
     def allow(self, timeouts: Any) -> None:
         self._call(lambda: self._session.allow(timeouts))

@@ -88,7 +88,7 @@ def test_waiting_for_a_lock_counts_as_waiting():
 
 
 @pytest.mark.parametrize("victim", ["first", "second"])
-def test_a_transaction_that_has_stepped_aside_keeps_its_ids_when_the_leader_or_its_host_dies(victim):
+def test_a_transaction_that_has_yielded_keeps_its_ids_when_the_leader_or_its_host_dies(victim):
     with scripted() as cluster:
         holder = cluster.begin(cluster.second, checkout(cluster, "holder", 3.0), cluster.guest(cluster.second))
         cluster.let_pass(0.2)
@@ -99,7 +99,7 @@ def test_a_transaction_that_has_stepped_aside_keeps_its_ids_when_the_leader_or_i
         assert cluster.end(holder).result == (1, "holder")
 
 
-def test_an_operator_can_end_a_transaction_that_has_stepped_aside():
+def test_an_operator_can_end_a_transaction_that_has_yielded():
     with scripted() as cluster:
         holder = cluster.begin(cluster.first, checkout(cluster, "holder"))
         cluster.let_pass(0.2)

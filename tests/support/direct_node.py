@@ -24,8 +24,8 @@ from django_raftsqlite.node.api import (
     Moved,
     NeedsTrial,
     NodeConfig,
-    StepsAside,
     Urgency,
+    Yields,
 )
 from django_raftsqlite.node.messages.locks import ANY_TABLE, Access
 from django_raftsqlite.node.rows.lock_manager import LockManager
@@ -67,17 +67,17 @@ class DirectWatcher:
     def __init__(self) -> None:
         self.watched: dict[str, Callable[[], object]] = {}
 
-    def watch(self, transaction: str, step_aside: Callable[[], object], *, at_once: bool) -> None:
-        self.watched[transaction] = step_aside
+    def watch(self, transaction: str, yield_lock: Callable[[], object], *, at_once: bool) -> None:
+        self.watched[transaction] = yield_lock
 
     def forget(self, transaction: str) -> None:
         self.watched.pop(transaction, None)
 
     def others_wait(self, *, for_long: bool = False) -> None:
-        """Ask concurrent transactions to step aside, or all of them if the others have waited ``for_long``."""
+        """Ask concurrent transactions to yield, or all of them if the others have waited ``for_long``."""
         self.for_long = for_long
-        for step_aside in list(self.watched.values()):
-            step_aside()
+        for yield_lock in list(self.watched.values()):
+            yield_lock()
 
 
 class DirectNode:
@@ -371,10 +371,10 @@ class DirectSession:
         self.base = self._scratch.begin(self._pragmas)
         self._scratch.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
 
-    def step_aside(self) -> Urgency:
+    def yield_lock(self) -> Urgency:
         if self._node.watcher.for_long:
             return Urgency.NOW
-        return Urgency.IF_SAFE if self._timeouts.steps_aside is StepsAside.SOON else Urgency.NONE
+        return Urgency.IF_SAFE if self._timeouts.yields is Yields.SOON else Urgency.NONE
 
     def allow(self, timeouts: LockTimeouts) -> None:
         self._timeouts = timeouts

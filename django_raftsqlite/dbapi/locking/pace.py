@@ -10,7 +10,7 @@ from ...exceptions import HostLost, Unavailable
 from ...node.api import Node
 
 WAIT_SECONDS = 0.1
-"""The time for which writers wait at least. Most transactions end sooner, and never step aside while busy."""
+"""The time for which writers wait at least. Most transactions end sooner, and never yield while busy."""
 WORK_FACTOR = 2
 """How many times as long as its last pause and return took a transaction works before the next."""
 DOUBLED_WORK_SECONDS = 0.8
@@ -79,7 +79,7 @@ class Pace:
         self._cost = max(self._cost, _ESCALATED_FACTOR * seconds)
 
     def paused(self, seconds: float, *, is_busy: bool) -> None:
-        """Record how long it took to step aside."""
+        """Record how long it took to yield."""
         self._pause, self._awaited_since = min(seconds, _COUNTED_PAUSE_SECONDS), inf
         self._was_busy, self._overhead = is_busy or self._cost > WAIT_SECONDS, 0.0
 
@@ -101,5 +101,5 @@ class Pace:
                     return
 
     def stayed(self) -> None:
-        """Record that the transaction could not step aside, so that it does not try again at once."""
+        """Record that the transaction could not yield, so that it does not try again at once."""
         self._works_since = monotonic()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ...node.api import StepsAside
+from ...node.api import Yields
 
 
 class Mode(Enum):
@@ -24,21 +24,21 @@ class Policy(NamedTuple):
     """How a transaction shares the turn to write.
 
     - ``reads_take_turn``: the first statement takes the turn, even if it is a read. Otherwise the first write does.
-    - ``steps_aside``: when the transaction lets waiting writers pass.
+    - ``yields``: when the transaction lets waiting writers pass.
     - ``locks_rows``: other writers then wait for the transaction's rows.
     - ``checks_reads``: the transaction conflicts if those writers change what it has read.
     - ``exclusive``: the transaction waits for all row locks before it begins.
     """
 
     reads_take_turn: bool
-    steps_aside: StepsAside
+    yields: Yields
     locks_rows: bool
     checks_reads: bool
     exclusive: bool
 
     def staying(self) -> Policy:
-        """Return the policy of a transaction that no longer steps aside."""
-        return self._replace(steps_aside=StepsAside.NEVER)
+        """Return the policy of a transaction that no longer yields."""
+        return self._replace(yields=Yields.NEVER)
 
     def keeping_turn(self, *, has_begun: bool) -> Policy:
         """Return the policy after ``keep_turn()``. A transaction that ``has_begun`` to lock rows goes on doing so."""
@@ -52,10 +52,10 @@ class Policy(NamedTuple):
 POLICIES = {
     #                              reads take   steps             locks   checks  exclusive
     #                              the turn     aside             rows    reads
-    Mode.DEFERRED:          Policy(False,       StepsAside.LATE,  False,  True,   False),
-    Mode.CONCURRENT:        Policy(False,       StepsAside.SOON,  False,  True,   False),
-    Mode.IMMEDIATE:         Policy(True,        StepsAside.NEVER, False,  True,   True),
-    Mode.RELAXED_IMMEDIATE: Policy(True,        StepsAside.LATE,  True,   True,   False),
-    Mode.READ_COMMITTED:    Policy(False,       StepsAside.BUSY,  True,   False,  False),
+    Mode.DEFERRED:          Policy(False,       Yields.LATE,  False,  True,   False),
+    Mode.CONCURRENT:        Policy(False,       Yields.SOON,  False,  True,   False),
+    Mode.IMMEDIATE:         Policy(True,        Yields.NEVER, False,  True,   True),
+    Mode.RELAXED_IMMEDIATE: Policy(True,        Yields.LATE,  True,   True,   False),
+    Mode.READ_COMMITTED:    Policy(False,       Yields.BUSY,  True,   False,  False),
 }
 # fmt: on

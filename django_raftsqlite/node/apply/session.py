@@ -83,8 +83,8 @@ class LocalSession:
         """Replace the time limits for this transaction's statements."""
         self._turn.timer.stay(timeouts)
 
-    def step_aside(self) -> Urgency:
-        return self._turn.timer.step_aside()
+    def yield_lock(self) -> Urgency:
+        return self._turn.timer.yield_lock()
 
     @property
     def in_transaction(self) -> bool:

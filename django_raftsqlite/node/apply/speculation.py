@@ -24,7 +24,7 @@ from ...sqlite.entry import (
 from ...sqlite.errors import NodeFault, StatementError
 from ...sqlite.trial.locking import REPLAY
 from ...sqlite.trial.scratch import Scratch
-from ..api import Ended, LeaseLost, Moved, StepsAside
+from ..api import Ended, LeaseLost, Moved, Yields
 from ..cluster.lease import Turn
 from ..requests import Request
 from .overtime import Running
@@ -159,7 +159,7 @@ class ScratchLane:
                         break
                 finally:
                     self._running = None
-            if turn.timer.timeouts.steps_aside == StepsAside.BUSY and _is_cheap_to_replay(statements, results):
+            if turn.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(statements, results):
                 work.replayed = PINNED_SHARE
             return results, self._scratch.in_transaction
 

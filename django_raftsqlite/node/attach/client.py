@@ -71,7 +71,7 @@ class AttachedNode:
         self._idle.append(first)
 
     open_origin = _remote("open_origin", Backend.open_origin)
-    next_to_step_aside = _remote("next_to_step_aside", Backend.next_to_step_aside)
+    next_to_yield = _remote("next_to_step_aside", Backend.next_to_yield)
     permit_reads = _remote("permit_reads", Backend.permit_reads)
     require_content = _remote("require_content", Backend.require_content)
     read_barrier = _remote("barrier", Backend.read_barrier)
@@ -332,7 +332,7 @@ class AttachedSession:
     def allow(self, timeouts: LockTimeouts) -> None:
         self._converse(["allow", timeouts], self._node.config.timeout)
 
-    def step_aside(self) -> Urgency:
+    def yield_lock(self) -> Urgency:
         return Urgency(self._converse(["step_aside"], self._node.config.timeout))
 
     @property

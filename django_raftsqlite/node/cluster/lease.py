@@ -14,7 +14,7 @@ from operator import attrgetter
 from ...common.clock import monotonic
 from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
-from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, StepsAside
+from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, Yields
 from ..interfaces import Host
 from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
@@ -51,7 +51,7 @@ class Turn(Latch[int | TurnDenied]):
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
     - ``what`` is the first statement, and ``last`` the latest one.
-    - ``timer`` has the time limits, and knows when the transaction should step aside.
+    - ``timer`` has the time limits, and knows when the transaction should yield.
     - ``gone()`` returns whether the transaction's process has ended, and may be called from any thread.
     - ``since`` is the time when the transaction began, and ``place`` orders the queue.
     - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
@@ -146,7 +146,7 @@ class LeaseQueue:
     release of a lease never overtakes a COMMIT that was sent under that lease.
 
     The callers' threads use :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing`,
-    :meth:`leave` and :meth:`next_to_step_aside`, and any thread may call :meth:`end`. The class also implements
+    :meth:`leave` and :meth:`next_to_yield`, and any thread may call :meth:`end`. The class also implements
     :class:`~.leader_client.LeasePort`, whose methods are for the loop thread.
     """
 
@@ -331,8 +331,8 @@ class LeaseQueue:
             turn.committing = False
             raise
 
-    def next_to_step_aside(self, watcher: str, seconds: float) -> str:
-        """Wait until a transaction should step aside, and return its id. Return "" after ``seconds``.
+    def next_to_yield(self, watcher: str, seconds: float) -> str:
+        """Wait until a transaction should yield, and return its id. Return "" after ``seconds``.
 
         Only transactions that were registered with the watcher id ``watcher`` are considered. A transaction that
         does not react is returned again.
@@ -354,13 +354,13 @@ class LeaseQueue:
                 self._watchers.pop(watcher, None)
 
     def close_after(self, seconds: float) -> None:
-        """Grant no more turns, and have the holder step aside unless it ends within ``seconds``. Any thread."""
+        """Grant no more turns, and have the holder yield unless it ends within ``seconds``. Any thread."""
         with self._mutex:
             self._closes = monotonic() + seconds
             self._wake_watcher()
 
     def is_overdue(self, turn: Turn, now: float) -> bool:
-        """Return whether an idle holder's time is over, and its process has failed to step aside."""
+        """Return whether an idle holder's time is over, and its process has failed to yield."""
         limit = turn.timer.limit(self._lease_timeout, self._closes)
         return now >= (turn.timer.revokes_at(limit) if turn.author.watcher else limit)
 
@@ -369,7 +369,7 @@ class LeaseQueue:
         turn = self._holder
         if turn is None:
             return None
-        soon = turn.timer.timeouts.steps_aside >= StepsAside.SOON
+        soon = turn.timer.timeouts.yields >= Yields.SOON
         if self.wanted or self._closes < inf or (self.contested and soon):
             turn.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
             return turn

@@ -68,7 +68,7 @@ class Transactions:
         with self._mutex:
             if self._open.get(name) is turn:
                 del self._open[name]
-                self._over.append((name, STEPPED_ASIDE if turn.timer.steps_aside else how))
+                self._over.append((name, YIELDED if turn.timer.yields else how))
 
     def open_turns(self) -> list[Turn]:
         """Return the turns that are awaited or held, or whose COMMITs are under way."""
@@ -116,7 +116,7 @@ class Transactions:
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
             if turn is None and name in self._ended:
                 return EndResult(False, f"the transaction {name} has already been ended")
-            if turn is None and how not in {ROLLED_BACK, STEPPED_ASIDE, HAS_LOCKS}:
+            if turn is None and how not in {ROLLED_BACK, YIELDED, HAS_LOCKS}:
                 return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
@@ -140,7 +140,7 @@ def _state(wait: Wait | None) -> str:
 HAS_LOCKS = "held or awaited row locks"
 COMMITTED = "is committed"
 ROLLED_BACK = "was rolled back"
-STEPPED_ASIDE = "has stepped aside"
+YIELDED = "has stepped aside"
 UNKNOWN = "was sent to be committed, and its outcome is not known here"
 
 

@@ -6,7 +6,7 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...common.timing import GRACE_SECONDS, LOCKING_GRACE_SECONDS, OUTLIVES_HOST_SECONDS
-from ..api import MAX_PAUSE_SECONDS, LockTimeouts, StepsAside, Urgency
+from ..api import MAX_PAUSE_SECONDS, LockTimeouts, Urgency, Yields
 
 ASK_AGAIN_SECONDS = 0.003
 PINNING_FACTOR = 20
@@ -18,14 +18,14 @@ class TurnTimer:
 
     Points in time are monotonic seconds. The transaction's thread reports its work:
 
-    - ``timeouts`` has the policy and the time limits, and ``steps_aside`` means that the turn is about to end so.
+    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the turn is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
     - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on scratch.
 
     The lease queue reports the waiting writers, under its mutex:
 
     - ``oldest_waiter`` is the earliest time at which one of them may have begun to wait.
-    - ``urgency`` is the kind of the last request to step aside.
+    - ``urgency`` is the kind of the last request to yield.
 
     Both write ``urgency`` only by assignment. If a request is lost in that race, the host asks again.
     """
@@ -40,17 +40,17 @@ class TurnTimer:
         "oldest_waiter",
         "ran",
         "replay",
-        "steps_aside",
         "timeouts",
         "urgency",
         "used",
         "worked",
+        "yields",
     )
 
     def __init__(self, timeouts: LockTimeouts, *, takes_locks: bool) -> None:
         self.timeouts = timeouts
         self._takes_locks = takes_locks
-        self.ran = self.busy = self.steps_aside = False
+        self.ran = self.busy = self.yields = False
         self.worked = self.replay = 0.0
         self.used = self._began = monotonic()
         self._wanted_since = self.oldest_waiter = inf
@@ -77,14 +77,14 @@ class TurnTimer:
         self.worked += seconds
         self.replay += seconds * replayed
 
-    def step_aside(self) -> Urgency:
-        """Record that the transaction is stepping aside, and return what the host has asked for."""
-        self.steps_aside = True
+    def yield_lock(self) -> Urgency:
+        """Record that the transaction is yielding, and return what the host has asked for."""
+        self.yields = True
         return self.urgency
 
     def stay(self, timeouts: LockTimeouts) -> None:
         """Record that the transaction continues its turn, with these limits."""
-        self.timeouts, self.urgency, self.steps_aside = timeouts, Urgency.NONE, False
+        self.timeouts, self.urgency, self.yields = timeouts, Urgency.NONE, False
 
     # ---- the lease queue
 
@@ -102,12 +102,12 @@ class TurnTimer:
         self._wanted_since = inf
 
     def ask_if_due(self, now: float, lease_timeout: float, closes: float) -> float:
-        """Return the time at which to ask the transaction to step aside. If that has come, record the request.
+        """Return the time at which to ask the transaction to yield. If that has come, record the request.
 
         ``closes`` is the time by which the host must end all turns.
         """
         blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
-        working = self.busy or not self.ran or self.steps_aside
+        working = self.busy or not self.ran or self.yields
         again = (now if working else self._asked_at) + ASK_AGAIN_SECONDS
         due = max(self.due(limit) if blocks else self._reports_at, again)
         if due <= now:
@@ -118,21 +118,21 @@ class TurnTimer:
     def limit(self, lease_timeout: float, closes: float) -> float:
         """Return the time at which the idle transaction must give up its turn, even if it then conflicts."""
         idle = max(lease_timeout, self.timeouts.idle)
-        if self.timeouts.steps_aside >= StepsAside.SOON:
+        if self.timeouts.yields >= Yields.SOON:
             idle += self._pause
         return min(self.used + idle, closes)
 
     def due(self, limit: float) -> float:
-        """Return the time at which the idle transaction should step aside: after one long pause, or many short."""
-        if self.timeouts.steps_aside == StepsAside.BUSY:
+        """Return the time at which the idle transaction should yield: after one long pause, or many short."""
+        if self.timeouts.yields == Yields.BUSY:
             return min(self.used + self._pause, limit)
         in_all = max(self.used, self._wanted_since) + max(self._pause, 2 * MAX_PAUSE_SECONDS) - self._idled
         return min(self.used + self._pause, in_all, limit)
 
     def revokes_at(self, limit: float) -> float:
-        """Return the time at which the transaction's process has failed to step aside."""
+        """Return the time at which the transaction's process has failed to yield."""
         grace = LOCKING_GRACE_SECONDS if self._takes_locks and self.ran else GRACE_SECONDS
-        grace += PINNING_FACTOR * self.replay if self.steps_aside else 0.0
+        grace += PINNING_FACTOR * self.replay if self.yields else 0.0
         return max(limit, max(self.due(limit), self.used, self._wanted_since) + grace)
 
     @property

@@ -1,4 +1,4 @@
-"""BEGIN CONCURRENT: when a transaction steps aside, and what becomes of its ids and its answers."""
+"""BEGIN CONCURRENT: when a transaction yields, and what becomes of its ids and its answers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def rows(connection, sql, *parameters):
     return connection.execute(sql, parameters).fetchall()
 
 
-def steps_aside(node):
+def yields(node):
     node.watcher.others_wait()
     return not node.leased
 
@@ -60,7 +60,7 @@ def steps_aside(node):
 def test_the_ids_that_a_transaction_has_seen_stay_its_own(node, first, second, sql, parameters):
     rows(first, sql, *parameters)
     seen = rows(first, "SELECT * FROM Item WHERE name IS NOT 'other'")
-    assert steps_aside(node)
+    assert yields(node)
     ((other,),) = rows(second, CREATE, "other")
     first.commit()
     assert other == len(seen) + 1
@@ -68,11 +68,11 @@ def test_the_ids_that_a_transaction_has_seen_stay_its_own(node, first, second, s
     assert rows(second, "SELECT item FROM audit ORDER BY 1") == rows(second, "SELECT id FROM Item ORDER BY 1")
 
 
-def test_a_transaction_steps_aside_again_and_again(node, first, second):
+def test_a_transaction_yields_again_and_again(node, first, second):
     mine = []
     for number in range(3):
         mine += rows(first, CREATE, f"mine {number}")
-        assert steps_aside(node)
+        assert yields(node)
         rows(second, CREATE, f"other {number}")
     first.commit()
     assert mine == rows(second, "SELECT id FROM Item WHERE name LIKE 'mine%' ORDER BY id") == [(1,), (3,), (5,)]
@@ -84,7 +84,7 @@ def test_the_id_of_a_row_that_was_undone_is_reserved_too(node, first, second, un
     first.execute("SAVEPOINT s")
     rows(first, CREATE, "undone")
     first.execute(undo)
-    assert steps_aside(node)
+    assert yields(node)
     assert rows(second, CREATE, "other") == [(2,)]
     first.commit()
     assert rows(second, "SELECT name FROM Item") == [("other",)]
@@ -92,7 +92,7 @@ def test_the_id_of_a_row_that_was_undone_is_reserved_too(node, first, second, un
 
 def test_a_rollback_leaves_a_gap_and_nothing_else(node, first, second):
     rows(first, CREATE, "mine")
-    assert steps_aside(node)
+    assert yields(node)
     first.rollback()
     assert rows(second, CREATE, "other") == rows(second, "SELECT item FROM audit") == [(2,)]
     assert not node.watcher.watched
@@ -100,7 +100,7 @@ def test_a_rollback_leaves_a_gap_and_nothing_else(node, first, second):
 
 def test_an_insert_that_returns_no_id_takes_a_new_one_in_the_order_of_commits(node, first, second):
     first.execute("INSERT INTO Item (name) VALUES ('mine')")
-    assert steps_aside(node)
+    assert yields(node)
     rows(second, CREATE, "other")
     first.commit()
     assert rows(second, "SELECT name FROM Item ORDER BY id") == [("other",), ("mine",)]
@@ -119,7 +119,7 @@ def test_ids_stay_in_the_order_of_commits_unless_a_later_statement_returns_them(
     rows(second, CREATE, "old")
     first.execute("INSERT INTO Item (name) VALUES ('mine')")
     assert rows(first, later)
-    assert steps_aside(node)
+    assert yields(node)
     ((other,),) = rows(second, CREATE, "other")
     first.commit()
     assert rows(second, "SELECT name FROM Item WHERE id > ?", other) == [("mine",)]
@@ -129,7 +129,7 @@ def test_an_id_that_was_read_as_text_conflicts_and_is_known_to_retry(node, first
     first.execute("INSERT INTO Item (name) VALUES ('mine')")
     assert rows(first, "SELECT 'item ' || id FROM Item WHERE name = 'mine'") == [("item 1",)]
     assert [ids.last for ids in first.transaction.new_rows.given()] == [1]
-    assert steps_aside(node)
+    assert yields(node)
     rows(second, CREATE, "other")
     with pytest.raises(TransactionConflict):
         first.commit()
@@ -141,10 +141,10 @@ def test_an_id_that_was_read_is_kept_after_an_earlier_revalidate_and_a_savepoint
         first.execute("INSERT INTO Item (name) VALUES (?)", (name,))
     first.execute("ROLLBACK TO s")
     first.execute("INSERT INTO Item (name) VALUES ('mine')")
-    assert steps_aside(node)
+    assert yields(node)
     rows(second, CREATE, "one")
     mine = rows(first, "SELECT id FROM Item WHERE name = 'mine'")
-    assert steps_aside(node)
+    assert yields(node)
     rows(second, CREATE, "two")
     first.commit()
     assert rows(second, "SELECT id FROM Item WHERE name = 'mine'") == mine == [(2,)]
@@ -163,7 +163,7 @@ def test_an_id_that_was_read_is_kept_after_an_earlier_revalidate_and_a_savepoint
 def test_without_a_new_id_nothing_is_reserved(node, first, sql, parameters):
     rows(first, sql, *parameters)
     before = node.base
-    assert steps_aside(node) and node.base == before
+    assert yields(node) and node.base == before
     first.commit()
 
 
@@ -190,23 +190,23 @@ def test_a_transaction_keeps_its_turn_for_an_id_that_cannot_be_kept_a_schema_cha
 ):
     rows(first, CREATE, "pinned")
     first.execute(sql, parameters).fetchall()
-    assert not steps_aside(node)
+    assert not yields(node)
     first.commit()
 
 
 def test_a_transaction_that_cannot_be_run_again_keeps_its_turn(node, first, monkeypatch):
     monkeypatch.setattr(script, "LIMIT", 2000)
     rows(first, CREATE, "x" * 3000)
-    assert not steps_aside(node)
+    assert not yields(node)
     first.commit()
 
 
 @pytest.mark.parametrize("mode", ["DEFERRED", "IMMEDIATE"])
-def test_other_modes_step_aside_only_when_their_time_is_over_and_keep_their_ids(node, first, second, mode):
+def test_other_modes_yield_only_when_their_time_is_over_and_keep_their_ids(node, first, second, mode):
     first.rollback()
     first.execute(f"BEGIN {mode}")
     rows(first, CREATE, "mine")
-    assert not steps_aside(node)
+    assert not yields(node)
     node.watcher.others_wait(for_long=True)
     rows(second, CREATE, "other")
     first.commit()
@@ -218,7 +218,7 @@ def test_new_rows_keep_their_ids_when_other_rows_of_the_insert_exist(node, first
     second.execute("INSERT INTO Item (name) VALUES ('b'), ('d')")
     first.execute(form.format("INTO Item (name) VALUES ('a'), ('b'), ('c'), ('d')"))
     seen = rows(first, "SELECT * FROM Item WHERE name < 'e'")
-    assert steps_aside(node)
+    assert yields(node)
     rows(second, CREATE, "other")
     first.commit()
     assert rows(second, "SELECT * FROM Item WHERE name < 'e'") == seen
@@ -226,7 +226,7 @@ def test_new_rows_keep_their_ids_when_other_rows_of_the_insert_exist(node, first
 
 def test_an_id_that_was_read_as_lastrowid_is_reserved(node, first, second):
     assert first.execute("INSERT INTO Item (name) VALUES ('mine')").lastrowid == 1
-    assert steps_aside(node)
+    assert yields(node)
     assert rows(second, CREATE, "other") == [(2,)]
     first.commit()
 
@@ -239,7 +239,7 @@ def test_a_changed_answer_is_a_conflict_and_a_blind_update_is_not(node, first, s
         first.execute("UPDATE named SET n = n + 1")
         if reads:
             rows(first, "SELECT n FROM named")
-        assert steps_aside(node)
+        assert yields(node)
         second.execute("UPDATE named SET n = n + 10")
         if reads:
             with pytest.raises(TransactionConflict, match="SELECT n FROM named"):
@@ -251,7 +251,7 @@ def test_a_changed_answer_is_a_conflict_and_a_blind_update_is_not(node, first, s
 
 def test_a_reservation_that_is_lost_is_a_conflict_and_overwrites_nothing(node, first, second):
     rows(first, CREATE, "mine")
-    assert steps_aside(node)
+    assert yields(node)
     second.execute("DELETE FROM sqlite_sequence")  # as a table rebuild does
     assert rows(second, CREATE, "other") == [(1,)]
     with pytest.raises(TransactionConflict):
@@ -265,7 +265,7 @@ def test_a_transaction_that_ends_without_a_write_checks_its_reads_after_a_failed
     first.execute("ROLLBACK TO s")
     assert rows(first, "SELECT * FROM named") == []
     node.foreign("INSERT INTO named VALUES ('a', 0)", moved=True)
-    assert steps_aside(node)
+    assert yields(node)
     with pytest.raises(TransactionConflict, match="FROM named"):
         first.commit()
 
@@ -278,7 +278,7 @@ def test_a_reservation_is_not_the_applications_commit_and_its_errors_are_not_rai
         first.execute("BEGIN CONCURRENT")
         rows(first, CREATE, str(error))
         node.fail_next = error
-        assert steps_aside(node) and not commits
+        assert yields(node) and not commits
         first.commit()
         assert commits.pop()
 

@@ -36,7 +36,7 @@ NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    """A site on which no transaction is ever idle for long enough to be asked to step aside."""
+    """A site on which no transaction is ever idle for long enough to be asked to yield."""
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
     monkeypatch.setattr(TurnTimer, "_pause", 1000.0)
     monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
@@ -68,7 +68,7 @@ def begin(site, *statements, **options):
 
 def paused(site, *statements, **options):
     job = begin(site, *statements, **options)
-    job.transaction.step_aside(Urgency.IF_SAFE)
+    job.transaction.yield_lock(Urgency.IF_SAFE)
     assert job.transaction.session is None
     return job
 
@@ -100,7 +100,7 @@ def test_a_busy_job_lets_a_request_for_a_lock_pass(site):
     assert taken.result()[0]
 
 
-def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_step_aside(site, monkeypatch):
+def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_yield(site, monkeypatch):
     monkeypatch.setattr(renewals, "ROW_LOCK_RENEW_SECONDS", 0.01)
     job = paused(site, FIRST)
     waiter = site.start(site.connect().execute, FIRST)
@@ -160,9 +160,9 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says
 
 
 @pytest.mark.parametrize(("saves", "state"), [(1, State.EMPTY), (100, State.HAS_TURN)])
-def test_after_a_write_with_triggers_only_a_short_transaction_steps_aside_when_it_idles(site, saves, state):
+def test_after_a_write_with_triggers_only_a_short_transaction_yields_when_it_idles(site, saves, state):
     job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
-    job.transaction.step_aside(Urgency.IF_SAFE)
+    job.transaction.yield_lock(Urgency.IF_SAFE)
     assert job.transaction.state is state
     job.commit()
 
@@ -221,7 +221,7 @@ def test_a_pause_reports_only_the_new_locks_and_writes_no_entry(site, commits):
     with mock.patch.object(job.node, "lock_rows", wraps=job.node.lock_rows) as asked:
         for _ in range(20):
             job.execute(ADD).fetchall()
-        job.transaction.step_aside(Urgency.IF_SAFE)
+        job.transaction.yield_lock(Urgency.IF_SAFE)
     assert sum(len(each.args[0].locks) for each in asked.call_args_list) == 20 and not commits
 
 
@@ -249,7 +249,7 @@ def test_a_table_is_locked_above_the_limit_of_rows_which_counts_no_unique_values
     monkeypatch.setattr(lock_modes, "MAX_ROWS", 20)
     job = paused(site, *(f"INSERT INTO item (name) VALUES ('{n}')" for n in range(rows)))
     job.execute("UPDATE item SET n = 5 WHERE id > 3")
-    job.transaction.step_aside(Urgency.IF_SAFE)
+    job.transaction.yield_lock(Urgency.IF_SAFE)
     assert site.start(site.connect().execute, FIRST).done() != waits
     job.commit()
 
@@ -308,7 +308,7 @@ def test_a_lost_turn_never_makes_a_job_write_back_a_value_that_it_had_left_uncha
     site.rows("UPDATE wide SET b = 9 WHERE b = 7")
     with suppress(TransactionConflict):
         job.execute(ADD)
-        job.transaction.step_aside(Urgency.IF_SAFE)
+        job.transaction.yield_lock(Urgency.IF_SAFE)
         job.commit()
     assert site.rows("SELECT max(b) FROM wide") == [(9,)]
 

@@ -429,7 +429,7 @@ def test_a_revalidation_never_puts_a_transaction_with_locks_behind_one_that_wait
     holder, early = site.begin(FIRST), site.begin()
     waiter = site.start(site.begin().execute, f"SELECT sum(n) FROM offer {FOR_UPDATE}")
     early.execute(f"SELECT n FROM keyless {FOR_UPDATE}").fetchall()
-    with early.transaction._mutex:  # which keeps the transaction from stepping aside
+    with early.transaction._mutex:  # which keeps the transaction from yielding
         early.execute(f"SELECT n FROM keyless {FOR_UPDATE}").fetchall()
         for number in range(2):
             if number == before:
@@ -473,7 +473,7 @@ def test_queued_batches_wait_in_their_order(site):
 )
 def test_a_lost_lease_is_a_conflict_if_another_writer_has_had_a_row_that_was_locked_under_it(site, before, conflicts):
     holder = site.begin(FIRST)
-    with holder.transaction._mutex:  # which keeps the transaction from stepping aside
+    with holder.transaction._mutex:  # which keeps the transaction from yielding
         holder.execute(before).fetchall()
         holder.execute("SELECT n FROM item").fetchall()
         holder.transaction.session.rollback()

@@ -124,7 +124,7 @@ def test_random_writes_with_random_pauses_leave_the_rows_that_sqlite_leaves(tmp_
         for sql, parameters in [("BEGIN", ()), *program(random)]:
             assert outcome(job, sql, parameters) == outcome(plain, sql, parameters), (sql, parameters)
             if random.random() < share:
-                job.transaction.step_aside(Urgency.NOW)  # also after a write with triggers
+                job.transaction.yield_lock(Urgency.NOW)  # also after a write with triggers
                 locked = locked_tables(node)
                 assert locked <= {"clustered"}, "only WITHOUT ROWID hides which row an UPDATE has left unchanged"
                 table = random.choice(sorted(TABLES.keys() - locked))

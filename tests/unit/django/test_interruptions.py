@@ -133,7 +133,7 @@ def test_a_wait_for_the_write_lease_that_is_interrupted_leaves_the_queue() -> No
 
     def hold() -> None:
         with transaction.atomic():
-            connection.connection.keep_turn()  # or the other would wait only until this one steps aside
+            connection.connection.keep_turn()  # or the other would wait only until this one yields
             Event.objects.create(text="holder")
             locked.set()
             assert enough.wait(TIMEOUT_SECONDS)
