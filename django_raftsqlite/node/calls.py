@@ -24,7 +24,7 @@ from .api import NOBODY, UNLIMITED, Author, Availability, LeaseLost, LockTimeout
 from .apply.applier import Applier
 from .apply.reserve import Reserve
 from .apply.session import LocalSession
-from .apply.speculation import ScratchLane
+from .apply.speculation import WriterArbiter
 from .attach.lease_page import PageWriter
 from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
@@ -97,7 +97,7 @@ class Calls:
     _aborts: Aborts
     _lease_queue: LeaseQueue
     _group_commit: GroupCommit
-    _lane: ScratchLane
+    _arbiter: WriterArbiter
     _file_health: FileHealth
     _busy: Busy
     _delays: Delays
@@ -322,7 +322,7 @@ class Calls:
                 raise self._refused(granted)
             turn.meets_locks = self._leader_client.row_locks.has_locks
             return LocalSession(
-                self._lane, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
+                self._arbiter, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
             )
         except Behind:
             self.abandon(turn, ROLLED_BACK)
@@ -333,7 +333,7 @@ class Calls:
 
     def abandon(self, turn: Turn, how: str) -> None:
         """End a turn, whether it is queued, held or already over. ``how`` is its outcome, in words."""
-        self._lane.leave(turn)
+        self._arbiter.leave(turn)
         self._lease_queue.leave(turn)
         self._transactions.over(turn, how)
 

@@ -31,7 +31,7 @@ from ..sqlite.trial.scratch import Scratch
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
-from .apply.speculation import ScratchLane
+from .apply.speculation import WriterArbiter
 from .apply.stuck import Stuck
 from .attach.lease_page import PageWriter
 from .calls import Calls
@@ -168,12 +168,12 @@ class HostedNode(Calls):
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
         self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
-        self._lane = ScratchLane(Scratch(config.name, config.registrars, durable=config.durable))
+        self._arbiter = WriterArbiter(Scratch(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
             self,
             machine,
-            self._lane,
+            self._arbiter,
             name=name,
             attempts=self._attempts,
             reserve=self._reserve,
@@ -361,7 +361,7 @@ class HostedNode(Calls):
         if self._member_lookup is not None:
             self._member_lookup.close()
         self._upkeep.close()
-        self._lane.close()
+        self._arbiter.close()
         self._verification.close()
         self._applier.close()
         self._agreement.tick()
@@ -536,7 +536,7 @@ class HostedNode(Calls):
     def _tick_lease(self, tick: Tick) -> None:
         """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
-        overtime = self._lane.limit(wanted=self._lease_queue.wanted)
+        overtime = self._arbiter.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
         if overtime is not None and holder is not None:
             self._lease_queue.revoke(holder, overtime)  # only this node waits for the statement to end
@@ -579,7 +579,7 @@ class HostedNode(Calls):
     def _revoke_idle_turn(self, now: float) -> None:
         """Revoke the turn of an idle transaction that fails to yield, as when its process is frozen."""
         turn = self._lease_queue.holder
-        if turn is not None and self._lane.is_idle(turn) and self._lease_queue.is_overdue(turn, now):
+        if turn is not None and self._arbiter.is_idle(turn) and self._lease_queue.is_overdue(turn, now):
             self._lease_queue.revoke(
                 turn, f"it was idle for {now - turn.timer.used:.1f} s while others waited for the write lease"
             )
@@ -674,7 +674,7 @@ class HostedNode(Calls):
         self._driver.call(self._leader_client.defer, claim, index)
 
     def interrupt(self, turn: Turn) -> None:
-        self._lane.interrupt(turn)
+        self._arbiter.interrupt(turn)
 
     def fail(self, reason: str, *, log_full: bool = False, reopens: bool = False) -> None:
         if self.failed is None:

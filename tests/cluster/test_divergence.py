@@ -313,7 +313,7 @@ def diverge(made: Cluster, number: int) -> None:
     """Change the node's content as a fault of its replay would: nothing but the digest can tell."""
     applier = made.host(number)._applier
     machine: Any = applier._machine
-    with applier._lane.apply():
+    with applier._arbiter.apply():
         machine._connection.execute("UPDATE t SET a = 'another' WHERE id = 5")
 
 
@@ -445,7 +445,7 @@ def stopped_and_damaged(made: Cluster) -> int:
     made.settle()
     victim = made.follower()
     machine: Any = made.host(victim)._applier._machine
-    with made.host(victim)._applier._lane.apply():
+    with made.host(victim)._applier._arbiter.apply():
         assert machine.file.empty_wal(lambda: True)
     made.nodes[victim].close()
     flip(made.configs[victim].name, b"a row that will be damaged")

@@ -210,8 +210,8 @@ def test_a_long_statement_on_scratch_does_not_hold_up_apply(trio: Cluster) -> No
 
     thread = threading.Thread(target=forever)
     thread.start()
-    lane = trio.host(trio.nodes.index(victim))._lane
-    eventually(lambda: lane.turn is not None and lane.turn.timer.busy, "the long statement runs")
+    arbiter = trio.host(trio.nodes.index(victim))._arbiter
+    eventually(lambda: arbiter.turn is not None and arbiter.turn.timer.busy, "the long statement runs")
     past_the_lease(other, "INSERT INTO t VALUES (2, 'meanwhile')")
     thread.join(20)
     assert len(raised) == 1

@@ -77,7 +77,7 @@ def race(loser):
         def read_afterwards(connection):
             alone(CREATE)(connection)
             cluster.begin(cluster.second, atomic(cluster, "INSERT INTO only VALUES ('new')", mode="DEFERRED"))
-            while not cluster.second.host._lane._committing:
+            while not cluster.second.host._arbiter._committing:
                 cluster.world.sleep(0.001)
             connection.execute("BEGIN")
             loser(connection)

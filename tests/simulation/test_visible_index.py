@@ -171,7 +171,7 @@ def test_a_connection_that_saw_a_pending_commit_does_not_read_past_it_after_a_ti
     def read_afterwards(connection):
         connection.execute("DELETE FROM created")
         cluster.begin(cluster.second, commit)
-        while not cluster.second.host._lane._committing:
+        while not cluster.second.host._arbiter._committing:
             cluster.world.sleep(0.001)
         connection.execute("BEGIN")
         assert connection.execute("DELETE FROM created").rowcount == 1

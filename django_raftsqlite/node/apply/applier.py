@@ -40,7 +40,7 @@ from .checkpoints import Checkpoints
 from .file_guard import FileGuard
 from .installer import Installer
 from .reserve import Reserve
-from .speculation import ScratchLane
+from .speculation import WriterArbiter
 from .stuck import Backoff, Stuck
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -154,7 +154,7 @@ class Applier:
         self,
         host: Host,
         machine: StateMachine,
-        lane: ScratchLane,
+        arbiter: WriterArbiter,
         *,
         name: str,
         attempts: Attempts,
@@ -167,7 +167,7 @@ class Applier:
         self._host = host
         self._figures = figures
         self._machine = machine
-        self._lane = lane
+        self._arbiter = arbiter
         self._attempts = attempts
         self._reserve = reserve
         self.verdicts: Mapping[int, Verdict] = {}
@@ -179,9 +179,9 @@ class Applier:
         self._working = threading.Lock()
         self._brief_from = 0
         self._put_off: deque[Committed] = deque()
-        self.guard = FileGuard(host, machine, lane, applier=self, halted=halted)
-        self.installer = Installer(host, machine, lane, self.guard, applier=self)
-        self._checkpoints = Checkpoints(machine.file, lane, wal_limit, name=name, host=host, applier=self)
+        self.guard = FileGuard(host, machine, arbiter, applier=self, halted=halted)
+        self.installer = Installer(host, machine, arbiter, self.guard, applier=self)
+        self._checkpoints = Checkpoints(machine.file, arbiter, wal_limit, name=name, host=host, applier=self)
         self._collected: deque[Committed] = deque()
         self._singly_until = attempts.index  # an entry that crashed a process is applied outside a batch
         # Only the loop thread updates "in", and only the holder of _working updates "out", so no update is lost.
@@ -242,7 +242,7 @@ class Applier:
             and self._bytes_in - self._bytes_out <= BRIEF_BYTES
             and entries[0][0] > self._singly_until
             and not (self.guard.halted or self._checkpoints.above_limit)
-            and self._lane.reserve()
+            and self._arbiter.reserve()
         ):
             self._apply_batch(entries, brief=True)
             if entries:
@@ -479,7 +479,7 @@ class Applier:
         outcomes: Outcomes = []
         steps: list[tuple[int, bytes, float, int, int]] = []
         try:
-            with self._lane.apply() as settled:
+            with self._arbiter.apply() as settled:
                 with machine.batch(brief=brief), suppress(NotBatchable):
                     for index, term, payload in islice(entries, BATCH_ENTRIES):
                         began = monotonic()
@@ -723,11 +723,11 @@ class Applier:
         give_up = monotonic() + RETRY_TIMEOUT_SECONDS
         while True:
             try:
-                with self._lane.apply() as settled:
+                with self._arbiter.apply() as settled:
                     lineage = self._machine.lineage
                     outcomes = apply(index, term, payload)
                     if self._machine.lineage != lineage:
-                        self._lane.replaced()
+                        self._arbiter.replaced()
                     settled(outcomes)
                     return outcomes
             except NodeFault as fault:

@@ -17,7 +17,7 @@ from ...sqlite.text import shortened
 from ..cluster.lease import Turn
 from ..interfaces import Host
 from .old_readers import FAR_ABOVE
-from .speculation import ScratchLane
+from .speculation import WriterArbiter
 
 if TYPE_CHECKING:
     from .applier import Applier
@@ -59,12 +59,12 @@ class Checkpoints:
     """
 
     def __init__(
-        self, file: DatabaseFile, lane: ScratchLane, limit: int, *, name: str, host: Host, applier: Applier
+        self, file: DatabaseFile, arbiter: WriterArbiter, limit: int, *, name: str, host: Host, applier: Applier
     ) -> None:
         self._host = host
         self._applier = applier
         self._file = file
-        self._lane = lane
+        self._arbiter = arbiter
         self._configured_limit = limit
         self._name = name
         self._since: float | None = None
@@ -139,7 +139,7 @@ class Checkpoints:
 
     def give_back(self) -> None:
         """Shrink the -wal file to free disk space, after a failed write has filled the disk with WAL data."""
-        with suppress(apsw.Error, OSError, ForeignWrite), self._lane.apply():
+        with suppress(apsw.Error, OSError, ForeignWrite), self._arbiter.apply():
             self._file.trim_wal()
 
     def _below(self, size: int) -> None:
@@ -157,11 +157,11 @@ class Checkpoints:
             return False
         if self._fills():
             return False
-        self._interrupted = self._lane.turn
+        self._interrupted = self._arbiter.turn
         wait_seconds = self._wait_seconds
         most = OVERSIZED_WAIT_SECONDS if size > FAR_ABOVE * self._limit else MAX_WAIT_SECONDS
         self._wait_seconds = min(2 * wait_seconds, most)
-        with self._lane.apply():
+        with self._arbiter.apply():
             began = monotonic()
 
             def keep_waiting() -> bool:
@@ -176,7 +176,7 @@ class Checkpoints:
 
         This is assumed if the same transaction was already interrupted for an earlier checkpoint.
         """
-        return self._interrupted is not None and self._interrupted is self._lane.turn
+        return self._interrupted is not None and self._interrupted is self._arbiter.turn
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:
         now = monotonic()

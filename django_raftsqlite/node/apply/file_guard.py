@@ -14,7 +14,7 @@ from ...sqlite.file.copying import NoSpace
 from ...sqlite.replay.machine import StateMachine
 from ..interfaces import Host
 from ..threads import Stopped, call_and_wait
-from .speculation import ScratchLane
+from .speculation import WriterArbiter
 
 if TYPE_CHECKING:
     from .applier import Applier
@@ -34,12 +34,12 @@ class FileGuard:
     """
 
     def __init__(
-        self, host: Host, machine: StateMachine, lane: ScratchLane, *, applier: Applier, halted: bool
+        self, host: Host, machine: StateMachine, arbiter: WriterArbiter, *, applier: Applier, halted: bool
     ) -> None:
         self._host = host
         self._machine = machine
         self._file = machine.file
-        self._lane = lane
+        self._arbiter = arbiter
         self._applier = applier
         self.halted = halted
         self.resyncs = 0
@@ -84,7 +84,7 @@ class FileGuard:
     def repair_wal(self) -> None:
         """Write the WAL again if an fsync of it has failed, without waiting for the next entry."""
         try:
-            with self._lane.apply():
+            with self._arbiter.apply():
                 self._file.wal.repair()
         except Distrust as error:
             self.distrust(error)
@@ -122,7 +122,7 @@ class FileGuard:
             if not self._host.expect_file(expected) or expected is not None:
                 self.awaits_file = self._host.alone()
                 return False
-            with self._lane.apply(), nullcontext() if self._applier.closing else self._lane.without_scratch():
+            with self._arbiter.apply(), nullcontext() if self._applier.closing else self._arbiter.without_scratch():
                 self._machine.replacer.renew()
         except (apsw.Error, OSError, NodeFault, NoSpace) as error:
             logger.warning("the files of %s cannot be written anew: %s", self._file.path, error)
@@ -135,10 +135,10 @@ class FileGuard:
     def _adopt(self, reason: str) -> bool:
         machine = self._machine
         try:
-            with self._lane.apply():
+            with self._arbiter.apply():
                 self._file.wal.repair()
                 machine.replacer.adopt(machine.applied_index, machine.applied_term)
-                self._lane.replaced()
+                self._arbiter.replaced()
         except apsw.BusyError:  # the program still has the write lock, and the next check finds its commit again
             return not self._applier.closing
         except (apsw.Error, OSError, NodeFault):

@@ -13,7 +13,7 @@ from ...sqlite.replay.machine import StateMachine
 from ..interfaces import Host
 from ..threads import Stopped
 from .file_guard import FileGuard
-from .speculation import ScratchLane
+from .speculation import WriterArbiter
 
 if TYPE_CHECKING:
     from .applier import Applier
@@ -32,11 +32,11 @@ class Installer:
     """
 
     def __init__(
-        self, host: Host, machine: StateMachine, lane: ScratchLane, guard: FileGuard, *, applier: Applier
+        self, host: Host, machine: StateMachine, arbiter: WriterArbiter, guard: FileGuard, *, applier: Applier
     ) -> None:
         self._host = host
         self._machine = machine
-        self._lane = lane
+        self._arbiter = arbiter
         self._guard = guard
         self._applier = applier
 
@@ -79,13 +79,13 @@ class Installer:
         self._host.settle([])
 
     def _write(self, copy: Path, *, resync: bool) -> None:
-        with self._lane.apply():
+        with self._arbiter.apply():
             if resync:
-                with self._lane.without_scratch():
+                with self._arbiter.without_scratch():
                     self._machine.replacer.replace(copy, self._stop_if_closing)
             else:
                 self._machine.replacer.install(copy, self._stop_if_closing)
-                self._lane.replaced()
+                self._arbiter.replaced()
 
     def _stop_if_closing(self) -> None:
         if self._applier.closing:

@@ -14,7 +14,7 @@ from ..api import LeaseLost, LockTimeouts, Urgency
 from ..cluster.lease import LeaseQueue, Turn
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
-from .speculation import ScratchLane
+from .speculation import WriterArbiter
 
 if TYPE_CHECKING:
     from ..calls import Calls
@@ -27,14 +27,14 @@ _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
 class LocalSession:
     """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` on this process's scratch connection.
 
-    The session runs in the caller's thread, and the ScratchLane keeps the session and the applier from writing at
+    The session runs in the caller's thread, and the WriterArbiter keeps the session and the applier from writing at
     once. The session holds the turn from the beginning until COMMIT is sent or the transaction is rolled back. While
     the COMMIT is being replicated, the node's next transaction runs on top of this transaction's changes.
     """
 
     def __init__(
         self,
-        lane: ScratchLane,
+        arbiter: WriterArbiter,
         lease_queue: LeaseQueue,
         turn: Turn,
         pragmas: Mapping[str, int],
@@ -44,7 +44,7 @@ class LocalSession:
     ) -> None:
         self._calls = calls
         self._transactions = transactions
-        self._lane = lane
+        self._arbiter = arbiter
         self._lease_queue = lease_queue
         self._turn = turn
         self._pragmas = pragmas
@@ -70,7 +70,7 @@ class LocalSession:
             raise LeaseLost("the transaction is over")
         if statements:
             self._turn.last = statements[-1].sql
-        results, self._in_transaction = self._lane.execute(self._turn, statements)
+        results, self._in_transaction = self._arbiter.execute(self._turn, statements)
         if results and self._lease_queue.awaited and isinstance(results[-1], Result):
             results[-1].awaited = True
         return results
@@ -92,21 +92,21 @@ class LocalSession:
 
     def seal(self) -> None:
         self._check_foreign_keys()
-        self._seen = self._lane.seen(self._turn)
-        self._lane.leave(self._turn)
+        self._seen = self._arbiter.seen(self._turn)
+        self._arbiter.leave(self._turn)
         self._sealed = True
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
         if not self._sealed:
             self._check_foreign_keys()
         on_interruption(partial(self._calls.abandon, self._turn, UNKNOWN))
-        on_interruption(partial(self._lane.forget, request.id))
+        on_interruption(partial(self._arbiter.forget, request.id))
         with self._lease_queue.committing(self._turn):
             if self._sealed:
                 request.seen = self._seen
-                self._lane.commits_alone(self._turn, request)
+                self._arbiter.commits_alone(self._turn, request)
             else:
-                self._lane.commits(self._turn, request)
+                self._arbiter.commits(self._turn, request)
         self._over = True
         how = UNKNOWN
         try:
@@ -121,7 +121,7 @@ class LocalSession:
             how = ROLLED_BACK
             raise
         finally:
-            self._lane.forget(request.id)  # has no effect if the request was already applied
+            self._arbiter.forget(request.id)  # has no effect if the request was already applied
             self._finish()
             self._transactions.over(self._turn, how)
 
@@ -129,14 +129,14 @@ class LocalSession:
         if not self._over:
             on_interruption(partial(self._calls.abandon, self._turn, ROLLED_BACK))
             self._over = True
-            self._lane.leave(self._turn)
+            self._arbiter.leave(self._turn)
             self._finish()
             self._transactions.over(self._turn, ROLLED_BACK)
 
     def _check_foreign_keys(self) -> None:
         if self._over:
             raise LeaseLost("the transaction is over")
-        if self._lane.open_foreign_keys(self._turn):
+        if self._arbiter.open_foreign_keys(self._turn):
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
 
     def _finish(self) -> None:
@@ -144,6 +144,6 @@ class LocalSession:
 
     def _enter(self) -> Base:
         try:
-            return self._lane.enter(self._turn, self._pragmas, self._calls.left_for_scratch())
+            return self._arbiter.enter(self._turn, self._pragmas, self._calls.left_for_scratch())
         except NodeFault as fault:
             raise OperationalError(f"this node cannot begin a transaction: {fault}") from fault

@@ -56,7 +56,7 @@ class Committing(NamedTuple):
     alone: bool
 
 
-class ScratchLane:
+class WriterArbiter:
     """The coordinator that lets the scratch connection and the applier share SQLite's single writer.
 
     A transaction need not wait for this node's pending COMMITs, which were sent but are not applied yet. Scratch
@@ -428,21 +428,21 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
 
 
 class _Working:
-    """A context manager that reports a transaction's work on scratch to its timer. Use under ScratchLane's mutex.
+    """A context manager that reports a transaction's work on scratch to its timer. Use under WriterArbiter's mutex.
 
     Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch. This is a class rather than
     a generator because a class is faster, and every statement uses one.
     """
 
-    __slots__ = ("_lane", "_turn", "replayed")
+    __slots__ = ("_arbiter", "_turn", "replayed")
 
-    def __init__(self, lane: ScratchLane, turn: Turn) -> None:
-        self._lane = lane
+    def __init__(self, arbiter: WriterArbiter, turn: Turn) -> None:
+        self._arbiter = arbiter
         self._turn = turn
         self.replayed = 1.0
 
     def __enter__(self) -> _Working:
-        self._lane._check_place(self._turn)
+        self._arbiter._check_place(self._turn)
         self._turn.timer.begin_work(statement=True)
         return self
 
@@ -450,9 +450,9 @@ class _Working:
         self._turn.timer.end_work(replayed=self.replayed)
         if isinstance(exc_info[1], BaseException) and is_interruption(exc_info[1]):
             self._turn.moved = True
-            self._lane._scratch.recover(exc_info[1])
+            self._arbiter._scratch.recover(exc_info[1])
             return
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
-            self._lane._scratch_back()
-            self._lane._check(self._turn)
+            self._arbiter._scratch_back()
+            self._arbiter._check(self._turn)

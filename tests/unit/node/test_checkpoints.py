@@ -16,7 +16,7 @@ import pytest
 
 from django_raftsqlite.node.api import Moved
 from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_SECONDS, Checkpoints
-from django_raftsqlite.node.apply.speculation import ScratchLane
+from django_raftsqlite.node.apply.speculation import WriterArbiter
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.sqlite.determinism.connections import Snapshot, open_reader
 from django_raftsqlite.sqlite.trial.scratch import Scratch
@@ -28,22 +28,22 @@ LIMIT = 1024 * 1024
 
 
 class Rig:
-    """A state machine, a scratch lane, and the checkpoints on a clock of their own."""
+    """A state machine, a arbiter, and the checkpoints on a clock of their own."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self.replica = Replica(path)
         stack.callback(self.replica.close)
         self.replica.apply(open_origin())
         self.replica.done("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
-        self.lane = ScratchLane(Scratch(path, REGISTRARS, durable=False))
-        stack.callback(self.lane.close)
+        self.arbiter = WriterArbiter(Scratch(path, REGISTRARS, durable=False))
+        stack.callback(self.arbiter.close)
         self.oldest: Snapshot | None = None
         self.offset = 0.0
         self.busy = True
         set_time(Checkpoints, monotonic=self.clock)
         self.checkpoints = Checkpoints(
             self.replica.machine.file,
-            self.lane,
+            self.arbiter,
             LIMIT,
             name="db.sqlite3",
             host=SimpleNamespace(oldest_snapshot=lambda: self.oldest),
@@ -142,23 +142,23 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
 ) -> None:
     """To interrupt it again and again would never make the WAL smaller."""
     rig.write(4, tend=False)
-    rig.lane._scratch._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
+    rig.arbiter._scratch._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
     turn, left = Turn("somebody", "UPDATE t SET a = ?"), lambda: 1.0
     rewrite = [statement("UPDATE t SET a = randomblob(131072)")]
-    rig.lane.enter(turn, {}, left)
-    rig.lane.execute(turn, rewrite)
+    rig.arbiter.enter(turn, {}, left)
+    rig.arbiter.execute(turn, rewrite)
     rig.tend()
     with pytest.raises(Moved):
-        rig.lane.execute(turn, rewrite)
-    rig.lane.enter(turn, {}, left)
+        rig.arbiter.execute(turn, rewrite)
+    rig.arbiter.enter(turn, {}, left)
     for _ in range(2):
-        rig.lane.execute(turn, rewrite)
+        rig.arbiter.execute(turn, rewrite)
         rig.offset += WARN_AFTER_SECONDS
         with caplog.at_level(logging.WARNING):
             rig.tend()
     assert "the current transaction alone exceeds the limit: UPDATE t" in caplog.text
     assert rig.size > LIMIT
-    rig.lane.leave(turn)
+    rig.arbiter.leave(turn)
     rig.settle()
 
 

@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
-from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, ScratchLane
+from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.entry import (
@@ -31,22 +31,22 @@ from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, stat
 NOBODY_WAITS = lambda: 0.0  # noqa: E731
 
 
-class Lane:
-    """A lane over a real file, and a log that the test appends to."""
+class Arbiter:
+    """A arbiter over a real file, and a log that the test appends to."""
 
     def __init__(self, path: Path) -> None:
         self.replica = Replica(path)
         self.replica.apply(open_origin())
         self.replica.done("CREATE TABLE t (x)")
         self.replica.done("INSERT INTO t VALUES (1)")
-        self.lane = ScratchLane(Scratch(path, self.replica.registrars, durable=False))
+        self.arbiter = WriterArbiter(Scratch(path, self.replica.registrars, durable=False))
 
     def begin(self) -> tuple[Turn, Base]:
         turn = Turn("node", "test")
-        return turn, self.lane.enter(turn, {}, NOBODY_WAITS)
+        return turn, self.arbiter.enter(turn, {}, NOBODY_WAITS)
 
     def run(self, turn: Turn, sql: str) -> Result:
-        (ran,), _ = self.lane.execute(turn, [statement(sql)])
+        (ran,), _ = self.arbiter.execute(turn, [statement(sql)])
         assert isinstance(ran, Result)
         return ran
 
@@ -57,7 +57,7 @@ class Lane:
         request_id = RequestId(ORIGIN, self.replica.sequence)
         payload = encode_transaction(Transaction(request_id, 1, (sent,), base, {}, False))
         request = Request(request_id, payload, solo=False, lease=b"claim")
-        self.lane.commits(turn, request)
+        self.arbiter.commits(turn, request)
         return request
 
     def commit_next(self, sql: str) -> Request:
@@ -65,7 +65,7 @@ class Lane:
         return self.commit(turn, base, sql)
 
     def apply(self, *items: Item) -> None:
-        with self.lane.apply() as settled:
+        with self.arbiter.apply() as settled:
             machine = self.replica.machine
             settled(machine.apply(machine.applied_index + 1, 1, encoded(*items)))
 
@@ -73,110 +73,110 @@ class Lane:
         self.apply(Item(ItemKind.TRANSACTION, request.payload))
 
     def close(self) -> None:
-        self.lane.close()
+        self.arbiter.close()
         self.replica.close()
 
 
 @pytest.fixture
-def lane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lane]:
+def arbiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Arbiter]:
     monkeypatch.setattr(
         "django_raftsqlite.node.apply.speculation.MAX_WORK_SECONDS", math.inf
     )  # the machine may stand still
-    lane = Lane(tmp_path / "db.sqlite3")
-    yield lane
-    lane.close()
+    arbiter = Arbiter(tmp_path / "db.sqlite3")
+    yield arbiter
+    arbiter.close()
 
 
-def test_a_transaction_sees_what_is_being_committed_and_is_based_on_the_last_of_it(lane: Lane) -> None:
-    lane.commit_next("UPDATE t SET x = x + 1")
-    second = lane.commit_next("UPDATE t SET x = x * 10")
-    turn, base = lane.begin()
-    assert lane.run(turn, "SELECT x FROM t").rows == [(20,)]
-    state = lane.replica.machine.base
+def test_a_transaction_sees_what_is_being_committed_and_is_based_on_the_last_of_it(arbiter: Arbiter) -> None:
+    arbiter.commit_next("UPDATE t SET x = x + 1")
+    second = arbiter.commit_next("UPDATE t SET x = x * 10")
+    turn, base = arbiter.begin()
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(20,)]
+    state = arbiter.replica.machine.base
     assert base == Base(state.lineage, state.version + 2, second.id.to_bytes())
 
 
-def test_when_the_first_is_applied_what_lies_on_it_is_run_again(lane: Lane) -> None:
+def test_when_the_first_is_applied_what_lies_on_it_is_run_again(arbiter: Arbiter) -> None:
     """Rolled back, and run again below the transaction at work, which sees the same as before under the same base."""
-    first = lane.commit_next("UPDATE t SET x = x + 1")
-    second = lane.commit_next("UPDATE t SET x = x * 10")
-    turn, base = lane.begin()
-    lane.applied(first)
+    first = arbiter.commit_next("UPDATE t SET x = x + 1")
+    second = arbiter.commit_next("UPDATE t SET x = x * 10")
+    turn, base = arbiter.begin()
+    arbiter.applied(first)
     with pytest.raises(Moved):
-        lane.run(turn, "SELECT x FROM t")
-    assert lane.lane.enter(turn, {}, NOBODY_WAITS) == base
-    assert lane.run(turn, "SELECT x FROM t").rows == [(20,)]
-    third = lane.commit(turn, base, "UPDATE t SET x = x + 5")
-    lane.applied(second)
-    lane.applied(third)
-    assert lane.replica.rows("SELECT x FROM t") == [(25,)]
+        arbiter.run(turn, "SELECT x FROM t")
+    assert arbiter.arbiter.enter(turn, {}, NOBODY_WAITS) == base
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(20,)]
+    third = arbiter.commit(turn, base, "UPDATE t SET x = x + 5")
+    arbiter.applied(second)
+    arbiter.applied(third)
+    assert arbiter.replica.rows("SELECT x FROM t") == [(25,)]
 
 
-def test_nothing_is_based_on_what_gives_another_answer_when_it_is_run_again(lane: Lane) -> None:
+def test_nothing_is_based_on_what_gives_another_answer_when_it_is_run_again(arbiter: Arbiter) -> None:
     """Somebody else's write came first: what is being committed will find its base gone."""
-    request = lane.commit_next("UPDATE t SET x = x + 1 RETURNING x")
-    lane.apply(lane.replica.next("UPDATE t SET x = 50", low_water=1))
+    request = arbiter.commit_next("UPDATE t SET x = x + 1 RETURNING x")
+    arbiter.apply(arbiter.replica.next("UPDATE t SET x = 50", low_water=1))
     with pytest.raises(LeaseLost, match="still being committed"):
-        lane.begin()
-    lane.applied(request)
-    turn, base = lane.begin()
-    assert base == lane.replica.machine.base
-    assert lane.run(turn, "SELECT x FROM t").rows == [(50,)]
+        arbiter.begin()
+    arbiter.applied(request)
+    turn, base = arbiter.begin()
+    assert base == arbiter.replica.machine.base
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(50,)]
 
 
-def test_nothing_is_based_on_a_transaction_whose_author_gave_up(lane: Lane) -> None:
-    request = lane.commit_next("UPDATE t SET x = x + 1")
-    lane.lane.forget(request.id)
-    turn, base = lane.begin()
-    assert base == lane.replica.machine.base
-    assert lane.run(turn, "SELECT x FROM t").rows == [(1,)]
+def test_nothing_is_based_on_a_transaction_whose_author_gave_up(arbiter: Arbiter) -> None:
+    request = arbiter.commit_next("UPDATE t SET x = x + 1")
+    arbiter.arbiter.forget(request.id)
+    turn, base = arbiter.begin()
+    assert base == arbiter.replica.machine.base
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(1,)]
 
 
-def test_what_lies_on_a_transaction_that_failed_is_gone_with_it(lane: Lane) -> None:
+def test_what_lies_on_a_transaction_that_failed_is_gone_with_it(arbiter: Arbiter) -> None:
     """Also when it gives the same answers on what is there now: its base names the one that failed."""
-    first = lane.commit_next("UPDATE t SET x = x + 1")
-    lane.commit_next("UPDATE t SET x = x * 10")
-    lane.apply(lane.replica.next("UPDATE t SET x = 50", low_water=1))
-    lane.applied(first)
-    turn, base = lane.begin()
-    assert base == lane.replica.machine.base
-    assert lane.run(turn, "SELECT x FROM t").rows == [(50,)]
+    first = arbiter.commit_next("UPDATE t SET x = x + 1")
+    arbiter.commit_next("UPDATE t SET x = x * 10")
+    arbiter.apply(arbiter.replica.next("UPDATE t SET x = 50", low_water=1))
+    arbiter.applied(first)
+    turn, base = arbiter.begin()
+    assert base == arbiter.replica.machine.base
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(50,)]
 
 
 @pytest.mark.parametrize("sql", ["CREATE TABLE u (x)", f"UPDATE t SET x = '{'x' * 70_000}'"], ids=["schema", "large"])
-def test_nothing_lies_on_a_change_of_the_schema_or_a_large_transaction(lane: Lane, sql: str) -> None:
+def test_nothing_lies_on_a_change_of_the_schema_or_a_large_transaction(arbiter: Arbiter, sql: str) -> None:
     """To run it again whenever something is applied would take longer than to wait for it."""
-    request = lane.commit_next(sql)
+    request = arbiter.commit_next(sql)
     with pytest.raises(LeaseLost, match="still being committed"):
-        lane.begin()
-    lane.applied(request)
-    assert lane.begin()[1] == lane.replica.machine.base
+        arbiter.begin()
+    arbiter.applied(request)
+    assert arbiter.begin()[1] == arbiter.replica.machine.base
 
 
-def test_only_so_many_lie_below(lane: Lane) -> None:
-    requests = [lane.commit_next("UPDATE t SET x = x + 1") for _ in range(MAX_PENDING_COMMITS)]
+def test_only_so_many_lie_below(arbiter: Arbiter) -> None:
+    requests = [arbiter.commit_next("UPDATE t SET x = x + 1") for _ in range(MAX_PENDING_COMMITS)]
     with pytest.raises(LeaseLost, match="still being committed"):
-        lane.begin()
-    lane.applied(requests[0])
-    turn, _ = lane.begin()
-    assert lane.run(turn, "SELECT x FROM t").rows == [(MAX_PENDING_COMMITS + 1,)]
+        arbiter.begin()
+    arbiter.applied(requests[0])
+    turn, _ = arbiter.begin()
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(MAX_PENDING_COMMITS + 1,)]
 
 
-def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(lane: Lane) -> None:
+def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(arbiter: Arbiter) -> None:
     """Unlike one that was interrupted for apply, or for nothing."""
-    turn, _ = lane.begin()
+    turn, _ = arbiter.begin()
     turn.timer.stay(LockTimeouts(wanted=0.0))
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
     over = threading.Event()
 
     def limit() -> None:
         while not over.wait(0.01):
-            lane.lane.limit(wanted=True)
+            arbiter.arbiter.limit(wanted=True)
 
     thread = threading.Thread(target=limit)
     thread.start()
     try:
-        (error,), goes_on = lane.lane.execute(turn, [statement(endless), statement("SELECT 1")])
+        (error,), goes_on = arbiter.arbiter.execute(turn, [statement(endless), statement("SELECT 1")])
     finally:
         over.set()
         thread.join()
@@ -184,6 +184,6 @@ def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(lane: Lane
     assert error.code == apsw.SQLITE_INTERRUPT
     assert "other writers" in error.message
     assert not goes_on
-    lane.lane.leave(turn)
-    turn, _ = lane.begin()
-    assert lane.run(turn, "SELECT x FROM t").rows == [(1,)]
+    arbiter.arbiter.leave(turn)
+    turn, _ = arbiter.begin()
+    assert arbiter.run(turn, "SELECT x FROM t").rows == [(1,)]
