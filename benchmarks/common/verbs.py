@@ -21,7 +21,7 @@ from ledger.services import transfer
 from django_raftsqlite import batches, concurrent, reads
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 ACCOUNTS = 64
 EVENTS = 2000
@@ -194,7 +194,7 @@ def compare(turns: int, count: int) -> dict[str, list[float]]:
     found: dict[str, list[float]] = {"with": [], "without": []}
     for turn in range(turns):
         for how in sorted(found, reverse=turn % 2 == 1):
-            with nullcontext() if how == "with" else mock.patch.object(Scratch, "record"):
+            with nullcontext() if how == "with" else mock.patch.object(SpeculativeConnection, "record"):
                 run()
                 began = time.process_time()
                 for _ in range(count):

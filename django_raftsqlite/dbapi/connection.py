@@ -306,9 +306,9 @@ class Connection:
         """Register a SQL function for the *reads* of this connection.
 
         A write that uses the function raises NotSupportedError, because other nodes could not replay the write. A
-        read in a transaction that holds the write lease raises the same error, because such a read runs on scratch,
-        which lacks the function. To avoid both limits, register the function with ``OPTIONS["functions"]``, which is
-        called on every connection of every node.
+        read in a transaction that holds the write lease raises the same error, because such a read runs on the
+        speculative connection, which lacks the function. To avoid both limits, register the function with
+        ``OPTIONS["functions"]``, which is called on every connection of every node.
         """
         self._create(name, narg, func, lambda on: on.create_function(name, narg, func, deterministic=deterministic))
 

@@ -77,7 +77,7 @@ class Executor:
         self.read_committed = self.relaxes_immediate = False
         self._patient = patient
         self._protocol = 0
-        self._seen: Base | None = None  # what a transaction saw on scratch that this node's file may still lack
+        self._seen: Base | None = None  # what a transaction saw in the dry run that this node's file may still lack
         self._awaited: Base | None = None
         self.timeout = timeout
         self.transaction: Transaction | None = None
@@ -205,7 +205,8 @@ class Executor:
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
         """Return the bound statement if it may be sent in one transaction with other writes, or else None.
 
-        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no trial on scratch.
+        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no trial on the speculative
+        connection.
         """
         if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
             sql, parameters = with_literals(sql, parameters)
@@ -256,7 +257,7 @@ class Executor:
 
     def _read_in_session(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
         if self._reads is not None:
-            self._reads()  # Scratch satisfies every read level, but the callback must still see the read.
+            self._reads()  # The dry run satisfies every read level, but the callback must still see the read.
         if answer := self._read_locally(transaction, sql, parameters, classified):
             return answer
         if self._is_long_read(transaction) and (answer := self._read_long(transaction, sql, parameters, classified)):
@@ -445,7 +446,7 @@ class Executor:
         *,
         schema: Schema,
     ) -> Result:
-        """Send a write straight to the log, without a trial on scratch, and return the result.
+        """Send a write straight to the log, without a trial on the speculative connection, and return the result.
 
         Raise LeaseLost if the ``schema`` has changed since the write was judged safe to send this way.
         """
@@ -494,7 +495,7 @@ class Executor:
         *,
         mode: Mode = Mode.DEFERRED,
     ) -> Result:
-        """Run a write on scratch or on a view first, and commit the write only afterwards.
+        """Run a write on the speculative connection or on a view first, and commit the write only afterwards.
 
         A statement that fails or never ends thus affects only this node, not every member. Raise TransactionConflict
         if the caller should run the write again.
@@ -742,7 +743,9 @@ class Executor:
             if self._catch_up_with(self._seen):
                 self._seen = None
             elif is_current:
-                freshness = freshness._replace(level="leader")  # no member's visible index covers what scratch showed
+                freshness = freshness._replace(
+                    level="leader"
+                )  # no member's visible index covers what the dry run showed
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
@@ -752,7 +755,7 @@ class Executor:
             ensure(freshness, self._node, self._readers, self.timeout)
 
     def _catch_up_with(self, seen: Base) -> bool:
-        """Wait for the outcome of the COMMITs that were under way when a transaction saw them on scratch.
+        """Wait for the outcome of the COMMITs that were under way when a transaction saw them in the dry run.
 
         An empty COMMIT queues behind them. Return whether the outcome is known.
         """
@@ -808,8 +811,9 @@ class Executor:
         """Classify a statement by its text alone, because preparing the statement on a reader raised ``error``.
 
         Outside a transaction, raise the error instead. Within a transaction, the statement must still be executed,
-        for two reasons. The transaction may have changed the schema, so that the statement is valid on scratch. And
-        an error raised here would be missing from the script, which must record every result.
+        for two reasons. The transaction may have changed the schema, so that the statement is valid on the
+        speculative connection. And an error raised here would be missing from the script, which must record every
+        result.
         """
         if not isinstance(sql, str):
             raise TypeError(f"execute() argument 1 must be str, not {type(sql).__name__}") from error

@@ -1,9 +1,10 @@
 """Checks that each function, collation and module means the same in all statements of a connection.
 
 A statement runs on one of three kinds of SQLite connection. A reader has every function, collation and module.
-Scratch, which runs the reads of a transaction that holds the write lease, lacks those that the application registered
-on one Connection only. The connections on which members apply the log may also lack extensions that are not meant for
-writes, or compute different results. A statement whose meaning would depend on the kind of connection is refused.
+The speculative connection, which runs the reads of a transaction that holds the write lease, lacks those that the
+application registered on one Connection only. The connections on which members apply the log may also lack extensions
+that are not meant for writes, or compute different results. A statement whose meaning would depend on the kind of
+connection is refused.
 """
 
 from __future__ import annotations
@@ -186,12 +187,12 @@ class Functions:
                 f" miss rows. {_ADVICE}"
             )
 
-    # ---- statements on scratch, and in the log
+    # ---- statements on the speculative connection, and in the log
 
     def reader_only(self, sql: str) -> str | None:
-        """Return why a read must run on this Connection's own readers, or None if the read may also run on scratch.
+        """Return why a read must run on this Connection's own readers, or None if the read may also run in the dry run.
 
-        For example, the read may call a function that scratch lacks.
+        For example, the read may call a function that the speculative connection lacks.
         """
         registry = self._registry
         if not (self._local or registry.direct_only):
@@ -204,7 +205,7 @@ class Functions:
         return None
 
     def check_locked_read(self, sql: str) -> None:
-        """Raise NotSupportedError if a read cannot run on scratch, as it must once the transaction has the lease."""
+        """Raise NotSupportedError if a read cannot run in the dry run, as it must once the transaction has the lease."""
         why = self.reader_only(sql)
         if why is not None:
             raise NotSupportedError(

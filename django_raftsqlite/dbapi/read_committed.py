@@ -59,8 +59,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
     """A transaction that holds nothing but its row locks, and whose statements each see the newest state.
 
     Each statement runs on a private view, on which the write set is replayed if others have committed. COMMIT sends
-    the write set. The transaction *escalates* to the write lease and scratch if it cannot pin a write, outgrows its
-    view, or is so long that its replays take much of its time. It yields the lease when it idles or must wait.
+    the write set. The transaction *escalates* to the write lease and the speculative connection if it cannot pin a
+    write, outgrows its view, or is so long that its replays take much of its time. It yields the lease when it idles
+    or must wait.
 
     Until its first write, it is just its base class. So it stays if it keeps the lease from that write on: after
     ``keep_turn()``, in a test case, and while the cluster has no lock manager. In the last case, a long job
@@ -79,7 +80,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         self._content = object()  # the name by which a view with the whole write set is found
         self._has_no_view = self._may_violate = False
         self._given: dict[NewIds, object] = {}
-        # What has run on scratch since the locks were last reported
+        # What has run on the speculative connection since the locks were last reported
         self._is_replayed = self._is_unreported = False
         self._applied = 0
         self._yields_from = inf
@@ -183,8 +184,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
         needs_lease, write = writes and not traits(run.statement.sql).dml, None
         while write is None:
             try:
-                on_scratch = needs_lease or self._needs_lease()
-                write = self._on_scratch(run, writes) if on_scratch else self._on_view(run, writes)
+                under_lease = needs_lease or self._needs_lease()
+                write = self._under_lease(run, writes) if under_lease else self._on_view(run, writes)
             except (_NeedsLease, LargeWrite, NoView) as cause:
                 needs_lease, self._has_no_view = True, isinstance(cause, NoView)
             except RowLocked as blocked:
@@ -333,12 +334,12 @@ class ReadCommittedTransaction(CooperativeTransaction):
         self._given[ids] = False
         return ids if is_automatic and ids.reservable else None
 
-    # ---- on scratch
+    # ---- on the speculative connection
 
     def _author(self) -> Author:
         return super()._author()._replace(needs_committed=self._has_write_set)
 
-    def _on_scratch(self, run: LockingStatement, writes: bool) -> Write | None:
+    def _under_lease(self, run: LockingStatement, writes: bool) -> Write | None:
         """Run a statement once under the write lease, and take its locks. Return None if it must run again."""
         session, began = self._replayed_session(), monotonic()
         self._is_replayed = not writes
@@ -356,7 +357,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         return write
 
     def _replayed_session(self, *, all_rows: bool = False) -> WriteSession:
-        """Return a session in which scratch has the write set and the savepoints."""
+        """Return a session in which the speculative connection has the write set and the savepoints."""
         if (session := self.session) is None:
             self._report_locks()
             self._forget_view()

@@ -63,7 +63,7 @@ class State(Enum):
     SNAPSHOT = auto()
     """The transaction reads from a snapshot of this node's file."""
     HAS_TURN = auto()
-    """The transaction runs on scratch. If the host has revoked the turn, the next statement finds that out."""
+    """The transaction runs in the dry run. If the host has revoked the turn, the next statement finds that out."""
     YIELDED = auto()
     """The transaction has ended its turn, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
@@ -101,8 +101,8 @@ class Transaction(ABC):
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
     limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
     functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
-    on which a statement ran on scratch, and ``new_rows`` has the ids that the transaction was given. ``deadline``
-    ends the waits of the current statement, and the executor restarts it for the next.
+    on which a statement ran on the speculative connection, and ``new_rows`` has the ids that the transaction was
+    given. ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
     """
 
     def __init__(
@@ -301,7 +301,7 @@ class Transaction(ABC):
         return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
-        """Record a read that scratch could not repeat, so that any later revalidation fails with the reason ``why``."""
+        """Record a read that the dry run could not repeat, so that any later revalidation fails with the reason ``why``."""
         self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:
@@ -438,10 +438,10 @@ class Transaction(ABC):
     def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
         """Revalidate the transaction, and return the write session on which the script ran again.
 
-        ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled scratch back to
-        apply log entries but kept the lease, so ``session`` is resumed. After any other error, a new session is
-        begun, and after RowLocked the row is awaited first. Raise TransactionConflict if the results have changed, or
-        if the wait for the lease times out.
+        ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled the speculative
+        connection back to apply log entries but kept the lease, so ``session`` is resumed. After any other error, a
+        new session is begun, and after RowLocked the row is awaited first. Raise TransactionConflict if the results
+        have changed, or if the wait for the lease times out.
         """
         self._node.note("rebases")
         while True:
@@ -488,7 +488,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
-        """Run statements on scratch, and return their outcomes. Raise RowLocked if one of them must wait."""
+        """Run statements in the dry run, and return their outcomes. Raise RowLocked if one of them must wait."""
 
     def _check_lineage(self, lineage: bytes) -> None:
         """Raise TransactionConflict if the database was restored while the transaction was open.
@@ -561,7 +561,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
-        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if it needs scratch."""
+        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if it needs the dry run."""
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         self._script.add(step)
@@ -684,7 +684,7 @@ class Transaction(ABC):
         self._end()
 
     def _saw_the_newest(self) -> bool:
-        """Return whether the state that the transaction read on scratch is committed, and is still the newest.
+        """Return whether the state that the transaction read in the dry run is committed, and is still the newest.
 
         The state may include earlier COMMITs that are still being replicated, and those may yet fail. A partitioned
         node may also have lost the lease to another node. The transaction would then have read data that is never

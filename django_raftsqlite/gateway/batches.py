@@ -376,7 +376,7 @@ class Sender:
 
 
 def _tried_first(batch: Batch) -> Batch:
-    """Return a copy of ``batch`` whose statements are all tried on scratch before they enter the log."""
+    """Return a copy of ``batch`` whose statements are all dry-run before they enter the log."""
     seconds = batch.deadline - monotonic()
     texts = frozenset(sql for sql, _ in batch.statements)
     return batch._replace(limit=Limit(texts, lambda connection: ended_after(connection, seconds, "its timeout")))

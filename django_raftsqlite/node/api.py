@@ -285,7 +285,7 @@ NOBODY = Author()
 
 
 class Moved(Exception):
-    """The node has rolled back a transaction's statements on scratch, to free SQLite's writer for log entries.
+    """The node has rolled back a dry run, to free SQLite's writer for log entries.
 
     The transaction's base already included the entries to be applied, and the transaction still holds the write
     lease. The caller must call :meth:`~WriteSession.resume` and run the statements again.
@@ -327,14 +327,14 @@ class _Session(Protocol):
         """Whether other transactions may have row locks. The statements then get access sets."""
 
     def execute(self, statement: Statement) -> Result:
-        """Run a read, a write or a SAVEPOINT command on scratch.
+        """Run a read, a write or a SAVEPOINT command on the speculative connection.
 
         Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or
         HostLost (the hosting process ended, and another session may be begun at once).
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """Run a transaction's earlier statements again on scratch, and return the result or error of each.
+        """Run a transaction's earlier statements again in the dry run, and return the result or error of each.
 
         Raises Moved, LeaseLost or HostLost.
         """
@@ -342,7 +342,8 @@ class _Session(Protocol):
     def resume(self) -> None:
         """Start an empty transaction on the newest state under the same write lease, and update ``base``.
 
-        This is needed after Moved, which means that the node rolled scratch back. Raises LeaseLost or HostLost.
+        This is needed after Moved, which means that the node rolled the speculative connection back. Raises LeaseLost
+        or HostLost.
         """
 
     def allow(self, timeouts: LockTimeouts) -> None:
@@ -360,17 +361,18 @@ class _Session(Protocol):
         """Whether the transaction is open. SQLite itself may end it, with OR ROLLBACK or RAISE(ROLLBACK)."""
 
     def rollback(self) -> None:
-        """Roll scratch back and release the lease. Never raises, and may be called again."""
+        """Roll the speculative connection back and release the lease. Never raises, and may be called again."""
 
 
 class WriteSession(_Session, Protocol):
-    """An interactive transaction that holds the write lease and runs on scratch.
+    """An interactive transaction that holds the write lease and runs on the speculative connection.
 
     Only one thread uses a session at a time. Nothing of the transaction is committed before :meth:`commit` returns.
     The session is over after :meth:`commit` or :meth:`rollback`, or after any method raised LeaseLost, HostLost or
     Unavailable. Any method may also raise Ended, which ends the transaction permanently.
 
-    After Moved, scratch holds nothing of the transaction, and :meth:`resume` begins again under the same lease.
+    After Moved, the speculative connection holds nothing of the transaction, and :meth:`resume` begins again under
+    the same lease.
     """
 
     def commit(
@@ -535,7 +537,7 @@ class Node(Protocol):
         timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> WriteSession:
-        """Wait for the write lease, and return a session that runs a transaction on the newest state, on scratch.
+        """Wait for the write lease, and return a session that runs a transaction on the newest state.
 
         ``reason`` is the first statement's text, for messages and the status. With ``nowait``, the call fails instead
         of waiting for another transaction. Raises LeaseTimeout, Unavailable, HostLost (no host answers), or Ended.
@@ -620,14 +622,14 @@ class Node(Protocol):
 
 
 class BackendSession(_Session, Protocol):
-    """An interactive transaction as a :class:`Backend` offers it. The statements run on the host's scratch.
+    """An interactive transaction as a :class:`Backend` offers it. The statements run in the host.
 
     Unlike in WriteSession, :meth:`commit` takes a request that the calling process has already numbered and encoded.
     That process can therefore resend the request through the next host if this host ends.
     """
 
     def seal(self) -> None:
-        """End the transaction's statements and release scratch, but keep the write lease until COMMIT or ROLLBACK.
+        """End the transaction's statements and release the dry run, but keep the write lease until COMMIT or ROLLBACK.
 
         A parted or fenced transaction calls this, and the next one waits for its outcome. Raises like :meth:`commit`
         if a deferred foreign key is violated, or if the lease is lost.

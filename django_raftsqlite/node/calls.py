@@ -303,7 +303,7 @@ class Calls:
         return self.begin_turn(turn, pragmas, timeout=timeout)
 
     def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """Wait until ``turn`` holds the write lease, and return a session that runs the transaction on scratch.
+        """Wait until ``turn`` holds the write lease, and return a session that runs the transaction in the dry run.
 
         The transaction may belong to this process or to an attached one. ``turn`` must not have been queued yet.
         """
@@ -350,8 +350,8 @@ class Calls:
                 while turn in self._transactions.open_turns() and monotonic() < deadline:
                     time.sleep(RETRY_SECONDS)
 
-    def left_for_scratch(self) -> Callable[[], float]:
-        """Start the timeout for a session's wait for scratch. Return a function that gives the remaining seconds."""
+    def left_for_writer(self) -> Callable[[], float]:
+        """Start the timeout for a session's wait for the dry run. Return a function that gives the remaining seconds."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
     def _not_granted(self, turn: Turn) -> Error:

@@ -27,7 +27,7 @@ from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
-from ..sqlite.trial.scratch import Scratch
+from ..sqlite.trial.speculative import SpeculativeConnection
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
@@ -126,8 +126,9 @@ class HostedNode(Calls):
 
     Threads: the *loop* thread (the driver's) runs consensus and :class:`LeaderClient`. The *apply* thread is the only
     one that changes the database, and settles the requests of this process and of attached ones. Callers' threads run
-    their own statements on scratch, and wait for the other two threads with a deadline (:class:`Calls`).
-    The loop thread runs SQL only to apply small entries, which saves waking the apply thread (:class:`Applier`).
+    their own statements on the speculative connection, and wait for the other two threads with a deadline
+    (:class:`Calls`). The loop thread runs SQL only to apply small entries, which saves waking the apply thread
+    (:class:`Applier`).
 
     =======  ==============================  ===========================================  ================
     state    cause                           the node still                               reads and writes
@@ -168,7 +169,7 @@ class HostedNode(Calls):
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
         self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
-        self._arbiter = WriterArbiter(Scratch(config.name, config.registrars, durable=config.durable))
+        self._arbiter = WriterArbiter(SpeculativeConnection(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
             self,

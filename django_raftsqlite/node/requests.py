@@ -51,7 +51,7 @@ class Request:
     - ``lease`` is the id of the write lease under which the transaction ran, or None for an autocommit statement.
     - ``sent`` says whether the request may have gone to a leader, through this host or an earlier one. While ``sent``
       is false, the request was certainly not executed.
-    - ``seen`` is a digest of the changes that the transaction made on scratch.
+    - ``seen`` is a digest of the changes that the transaction made on the speculative connection.
     - ``access`` is what the request needs of the lock manager.
     - ``solo`` means that the request needs a log entry of its own.
     """

@@ -207,7 +207,7 @@ class Outcome:
 
 
 class ChangeFormat(enum.IntEnum):
-    """The format of the digest of the rows that a transaction changed in its trial on the scratch connection."""
+    """The format of the digest of the rows that a transaction changed in its trial on the speculative connection."""
 
     COUNTED = 0
     """No digest: only the number of rows is used, because the changes were too large to record."""

@@ -193,7 +193,7 @@ def past_the_lease(node: ProcessNode, sql: str) -> None:
     node.origin.forget(request)
 
 
-def test_a_long_statement_on_scratch_does_not_hold_up_apply(trio: Cluster) -> None:
+def test_a_long_statement_on_the_speculative_connection_does_not_hold_up_apply(trio: Cluster) -> None:
     """It is interrupted, and its transaction is to be run again."""
     leader = trio.leader()
     victim, other = trio.nodes[(leader + 1) % 3], trio.nodes[(leader + 2) % 3]

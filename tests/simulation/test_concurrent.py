@@ -11,7 +11,7 @@ from django_raftsqlite.dbapi.script import Script
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .scripted import scripted
 
@@ -113,15 +113,15 @@ def test_an_operator_can_end_a_transaction_that_has_yielded():
 
 
 def statements_run(count):
-    """Return how many statements scratch runs for a transaction that pauses after each, while others always wait."""
+    """Return how many statements the host runs for a transaction that pauses after each, while others always wait."""
     with scripted(timeout=600.0) as cluster:
-        execute, ran = Scratch.execute, [0]
+        execute, ran = SpeculativeConnection.execute, [0]
 
-        def slow(scratch, statement):
+        def slow(speculative, statement):
             if "account" in statement.sql:
                 ran[0] += 1
                 cluster.world.sleep(0.001)
-            return execute(scratch, statement)
+            return execute(speculative, statement)
 
         def long(connection):
             connection.execute("BEGIN CONCURRENT")
@@ -136,7 +136,7 @@ def statements_run(count):
                 create(connection)
                 cluster.world.sleep(0.03)
 
-        with mock.patch.object(Scratch, "execute", slow):
+        with mock.patch.object(SpeculativeConnection, "execute", slow):
             holder = cluster.begin(cluster.first, long)
             cluster.end(cluster.begin(cluster.second, keep_writing))
         assert holder.result == "done"

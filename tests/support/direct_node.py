@@ -51,7 +51,7 @@ from django_raftsqlite.sqlite.file.readers import ReaderPool
 from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.write_sets import lock_state_item
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.trial.views import ViewPool
 from tests.support.entries import encode_transaction
 
@@ -81,7 +81,7 @@ class DirectWatcher:
 
 
 class DirectNode:
-    """A :class:`~django_raftsqlite.node.api.Node` made of a state machine, a scratch, and a lock as the write lease.
+    """A :class:`~django_raftsqlite.node.api.Node` of a state machine, a speculative connection and a lock.
 
     This class serves tests of the layers above a node. Every write is applied before the call returns, and every
     failure is deterministic.
@@ -106,7 +106,7 @@ class DirectNode:
         self.reached: list[int] = []
         self.fail_next: Exception | None = None
         self._machine = StateMachine(config.name, config.registrars, mode=config.mode, durable=config.durable)
-        self._scratch = Scratch(config.name, config.registrars, durable=config.durable)
+        self._speculative = SpeculativeConnection(config.name, config.registrars, durable=config.durable)
         self.readers = ReaderPool(config.name, config.registrars)
         self.views = ViewPool(config.name, config.registrars, self.readers.permit)
         self.lock_manager = LockManager(1, 0, 0)
@@ -185,7 +185,7 @@ class DirectNode:
         try:
             with self._applying:
                 self._store_counters(ANY_TABLE)
-                self._holder = DirectSession(self, self._scratch, dict(pragmas), timeouts, author)
+                self._holder = DirectSession(self, self._speculative, dict(pragmas), timeouts, author)
                 self.lock_manager.set_lease(self._holder.claim, is_open=False)
         except BaseException:
             self._lease.release()
@@ -255,7 +255,7 @@ class DirectNode:
     def close(self) -> None:
         while self.before_close:
             self.before_close.pop()()
-        self._scratch.close()
+        self._speculative.close()
         self.views.close()
         self._machine.close()
         self.readers.close()
@@ -333,26 +333,31 @@ class DirectNode:
 
 
 class DirectSession:
-    """A :class:`~django_raftsqlite.node.api.WriteSession` on the node's scratch."""
+    """A :class:`~django_raftsqlite.node.api.WriteSession` on the node's speculative connection."""
 
     def __init__(
-        self, node: DirectNode, scratch: Scratch, pragmas: dict[str, int], timeouts: LockTimeouts, author: Author
+        self,
+        node: DirectNode,
+        speculative: SpeculativeConnection,
+        pragmas: dict[str, int],
+        timeouts: LockTimeouts,
+        author: Author,
     ) -> None:
         self._timeouts = timeouts
         self._takes_locks = author.takes_locks
         self.meets_locks = bool(node.lock_manager.table.holders)
         self._node = node
-        self._scratch = scratch
+        self._speculative = speculative
         self._pragmas = pragmas
         self._over = False
         self._lost: Exception | None = None
         self.claim = os.urandom(16)
-        self.base = scratch.begin(pragmas)
-        scratch.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
+        self.base = speculative.begin(pragmas)
+        speculative.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
 
     def execute(self, statement: Statement) -> Result:
         self._check()
-        return self._scratch.execute(statement)
+        return self._speculative.execute(statement)
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
         results: list[Result | StatementError] = []
@@ -366,10 +371,10 @@ class DirectSession:
     def resume(self) -> None:
         if self._over or not isinstance(self._lost, Moved):
             self._check()
-        self._scratch.rollback()
+        self._speculative.rollback()
         self._lost = None
-        self.base = self._scratch.begin(self._pragmas)
-        self._scratch.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
+        self.base = self._speculative.begin(self._pragmas)
+        self._speculative.record(takes_locks=self._takes_locks, meets_locks=self.meets_locks)
 
     def yield_lock(self) -> Urgency:
         if self._node.watcher.for_long:
@@ -381,15 +386,15 @@ class DirectSession:
 
     @property
     def in_transaction(self) -> bool:
-        return not self._over and self._scratch.in_transaction
+        return not self._over and self._speculative.in_transaction
 
     def commit(self, statements: Sequence[Statement], *, timeout: float, **options) -> None:
         self._check()
-        if self._scratch.deferred_violations():
+        if self._speculative.deferred_violations():
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
         self._over = True
-        seen = self._scratch.seen()
-        self._scratch.rollback()
+        seen = self._speculative.seen()
+        self._speculative.rollback()
         try:
             self._node.commit(self.base, self._pragmas, statements, seen, **options)
         finally:
@@ -398,13 +403,13 @@ class DirectSession:
     def rollback(self) -> None:
         if not self._over:
             self._over = True
-            self._scratch.rollback()
+            self._speculative.rollback()
             self._node.give_back()
 
     def revoke(self, error: Exception) -> None:
-        """Roll the scratch back, as applying an entry does, and make the session's next operation raise ``error``."""
+        """Roll the dry run back, as applying an entry does, and make the session's next operation raise ``error``."""
         self._lost = error
-        self._scratch.rollback()
+        self._speculative.rollback()
 
     def _check(self) -> None:
         if self._over:

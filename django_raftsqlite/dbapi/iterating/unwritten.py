@@ -1,7 +1,7 @@
 """The SELECT of an ``iterator()`` in a transaction that has the turn, but has not written yet.
 
-Scratch returns all rows of a SELECT at once. Until the first write, this node's file can give the same rows, and a
-reader puts them into a spool.
+The speculative connection returns all rows of a SELECT at once. Until the first write, this node's file can give the
+same rows, and a reader puts them into a spool.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def read_from_file(
         transaction.execute("SELECT 1", None, writes=False)  # revalidates the transaction if its session is outdated
         assert transaction.session is not None
         base = transaction.session.base
-        try:  # Scratch may show COMMITs that are still under way.
+        try:  # The speculative connection may show COMMITs that are still under way.
             if read_base(readers.idle().connection) != base:
                 node.reach(base.lineage, base.version, timeout=node.config.timeout)
         except (Unavailable, HostLost):

@@ -84,7 +84,7 @@ class Pace:
         self._was_busy, self._overhead = is_busy or self._cost > WAIT_SECONDS, 0.0
 
     def replayed_under_lease(self, seconds: float) -> None:
-        """Record how long it took to replay the write set on scratch."""
+        """Record how long it took to replay the write set on the speculative connection."""
         if self._pause is not None:
             self._cost, self._pause, self._works_since = self._pause + seconds, None, monotonic()
 

@@ -46,7 +46,8 @@ class Write:
     """A write or a locking read, or several that were merged.
 
     - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a quick one.
-    - ``ran`` is the original statement, while that is what scratch has run. ``ids`` are those that it got there.
+    - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
+      it got there.
     - ``renewed`` is the access set of a large statement's run that recorded all rows.
     - ``lock_mark`` is the point in the locks' journal to which a rollback of this write returns.
     - ``before`` has the committed hash of each row in the access set, once that has been read.
@@ -140,7 +141,7 @@ class WriteSet:
         return hashes
 
     def complete(self, committed: CommittedState | None) -> dict[str, int]:
-        """Prepare what has run on scratch for a replay on another state. Return the highest ids that it got there."""
+        """Prepare what has run in the dry run for a replay on another state. Return the highest ids that it got there."""
         unpinned = set()
         for write in self.writes:
             if committed is not None and not _is_checked(write):
@@ -206,7 +207,7 @@ class WriteSet:
                 write.ran = None
 
     def statements(self, *, as_run: bool) -> list[Statement]:
-        """Return the statements for COMMIT. Under the write lease, they must be exactly ``as_run`` on scratch."""
+        """Return the statements for COMMIT. Under the write lease, they must be exactly ``as_run`` in the dry run."""
         return [each for write in self.writes for each in ([write.ran] if as_run and write.ran else write.replayed())]
 
     def parents(self) -> list[RowLock]:

@@ -23,9 +23,9 @@ from ...sqlite.tables import read_base, read_place
 from ...sqlite.text import folded, target_table, traits
 
 LIMIT_SECONDS = 0.025
-"""The time after which a SELECT starts over on scratch, where the host sees it and can let writers pass."""
+"""The time after which a SELECT starts over in the dry run, where the host sees it and can let writers pass."""
 SLOW_SECONDS = 10.0
-"""The time for which that SELECT then goes straight to scratch."""
+"""The time for which that SELECT then goes straight to the speculative connection."""
 _LONGEST_SQL = 20_000
 _INTERNAL = ("sqlite_", "pragma_", "_raftsqlite_", service_tables.PREFIX)
 _WORD = re.compile(r"\w+")
@@ -34,7 +34,7 @@ _WORD = re.compile(r"\w+")
 @dataclass(slots=True)
 class _Select:
     words: frozenset[str]
-    on_scratch_until: float
+    on_host_until: float
 
 
 class LocalReads:
@@ -64,11 +64,11 @@ class LocalReads:
         if self._written is None or len(sql) > _LONGEST_SQL:
             return None
         select = _select(sql)
-        return select if select.on_scratch_until < inf and select.words.isdisjoint(_words_of(self._written)) else None
+        return select if select.on_host_until < inf and select.words.isdisjoint(_words_of(self._written)) else None
 
     def read(self, statement: Statement, base: Base) -> Result | None:
-        """Return the result that a SELECT has in a session with this base, or None if scratch must give it."""
-        if (select := self.candidate(statement.sql)) is None or monotonic() < select.on_scratch_until:
+        """Return the result that a SELECT has in a session with this base, or None if the dry run must give it."""
+        if (select := self.candidate(statement.sql)) is None or monotonic() < select.on_host_until:
             return None
         try:
             reader, is_clean = self._pool.acquire(), False
@@ -77,9 +77,9 @@ class LocalReads:
                 is_clean = True
             finally:
                 self._pool.release(reader, reuse=is_clean)
-        except Exception as error:  # Scratch reports the statement's error, and the script records it.
+        except Exception as error:  # The dry run reports the statement's error, and the script records it.
             raise_if_interruption(error)
-            select.on_scratch_until = monotonic() + SLOW_SECONDS
+            select.on_host_until = monotonic() + SLOW_SECONDS
             return None
         return result
 

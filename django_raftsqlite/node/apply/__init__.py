@@ -6,9 +6,9 @@
 - ``reserve`` sets disk space aside, so that a node with a full disk can still start and abort a request.
 - ``installer`` installs another node's copy of the database between two entries.
 - ``file_guard`` handles a database file that is damaged, or was changed by another program.
-- ``speculation`` shares the writer between the applier and transactions on the scratch connection.
-- ``session`` runs an interactive transaction on the scratch connection.
-- ``overtime`` limits the duration of a statement on the scratch connection.
+- ``speculation`` shares the writer between the applier and transactions on the speculative connection.
+- ``session`` runs an interactive transaction on the speculative connection.
+- ``overtime`` limits the duration of a statement on the speculative connection.
 - ``checkpoints`` keeps the WAL below the size limit.
 - ``old_readers`` ends or logs long-running reads that prevent a reset of the WAL.
 """

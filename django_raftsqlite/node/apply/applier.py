@@ -383,7 +383,7 @@ class Applier:
         return self._machine.has_backup(name)
 
     def close(self) -> None:
-        """Apply the remaining entries, end the apply thread, and close the file. Scratch must already be closed.
+        """Apply the remaining entries, end the apply thread, and close the file, after the speculative connection.
 
         After CLOSE_TIMEOUT_SECONDS, a slow entry is rolled back, to be applied after the next start.
         """

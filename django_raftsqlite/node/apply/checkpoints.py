@@ -54,8 +54,9 @@ class Checkpoints:
     Every commit of the apply connection runs a passive checkpoint. A passive checkpoint stops at the oldest reader's
     snapshot, and SQLite restarts the WAL only when no reader uses the WAL. So this class truncates a WAL that exceeds
     the limit. Writes then wait for the current readers to finish: for milliseconds at first, longer after each
-    failure, and not at all while the same old reader blocks the checkpoint. A transaction on scratch is interrupted
-    and run again, but only once: if the WAL is then full again, the transaction's own changes exceed the limit.
+    failure, and not at all while the same old reader blocks the checkpoint. A transaction on the speculative
+    connection is interrupted and run again, but only once: if the WAL is then full again, the transaction's own
+    changes exceed the limit.
     """
 
     def __init__(
@@ -172,7 +173,7 @@ class Checkpoints:
             return self._file.empty_wal(keep_waiting)
 
     def _fills(self) -> bool:
-        """Return whether the transaction on scratch seems to fill the WAL with its own changes.
+        """Return whether the transaction on the speculative connection seems to fill the WAL with its own changes.
 
         This is assumed if the same transaction was already interrupted for an earlier checkpoint.
         """

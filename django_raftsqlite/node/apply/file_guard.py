@@ -122,7 +122,10 @@ class FileGuard:
             if not self._host.expect_file(expected) or expected is not None:
                 self.awaits_file = self._host.alone()
                 return False
-            with self._arbiter.apply(), nullcontext() if self._applier.closing else self._arbiter.without_scratch():
+            with (
+                self._arbiter.apply(),
+                nullcontext() if self._applier.closing else self._arbiter.without_speculation(),
+            ):
                 self._machine.replacer.renew()
         except (apsw.Error, OSError, NodeFault, NoSpace) as error:
             logger.warning("the files of %s cannot be written anew: %s", self._file.path, error)

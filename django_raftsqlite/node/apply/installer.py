@@ -81,7 +81,7 @@ class Installer:
     def _write(self, copy: Path, *, resync: bool) -> None:
         with self._arbiter.apply():
             if resync:
-                with self._arbiter.without_scratch():
+                with self._arbiter.without_speculation():
                     self._machine.replacer.replace(copy, self._stop_if_closing)
             else:
                 self._machine.replacer.install(copy, self._stop_if_closing)

@@ -1,4 +1,4 @@
-"""Time limits for a statement on the scratch connection. While such a statement runs, all other writers wait."""
+"""Time limits for a statement on the speculative connection. While such a statement runs, all other writers wait."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE |
 
 
 class Running:
-    """A statement that is running on the scratch connection.
+    """A statement that is running on the speculative connection.
 
     ``meant`` is true if the transaction has already changed the schema. Slow statements are then expected, as in a
     table rebuild, so no time limit applies. ``stopped`` is the reason why the statement was interrupted, or None. The

@@ -25,7 +25,7 @@ _ENDS = {Status.DONE: COMMITTED, Status.REFUSED: UNKNOWN}
 
 
 class LocalSession:
-    """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` on this process's scratch connection.
+    """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` in the hosting process.
 
     The session runs in the caller's thread, and the WriterArbiter keeps the session and the applier from writing at
     once. The session holds the turn from the beginning until COMMIT is sent or the transaction is rolled back. While
@@ -144,6 +144,6 @@ class LocalSession:
 
     def _enter(self) -> Base:
         try:
-            return self._arbiter.enter(self._turn, self._pragmas, self._calls.left_for_scratch())
+            return self._arbiter.enter(self._turn, self._pragmas, self._calls.left_for_writer())
         except NodeFault as fault:
             raise OperationalError(f"this node cannot begin a transaction: {fault}") from fault

@@ -1,4 +1,4 @@
-"""The sharing of SQLite's single writer between transactions on scratch and the applier, which has priority."""
+"""The sharing of SQLite's single writer between dry runs and the applier, which has priority."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import NodeFault, StatementError
 from ...sqlite.trial.locking import REPLAY
-from ...sqlite.trial.scratch import Scratch
+from ...sqlite.trial.speculative import SpeculativeConnection
 from ..api import Ended, LeaseLost, Moved, Yields
 from ..cluster.lease import Turn
 from ..requests import Request
@@ -35,11 +35,11 @@ POLL_SECONDS = 0.1
 MAX_PENDING_COMMITS = 24
 """The number of pending COMMITs (sent, but not applied yet) at which this node's next transaction must wait.
 
-A new transaction runs on top of the pending COMMITs' changes. Whenever one COMMIT is applied, scratch must run all
-the others again, so the limit bounds that repeated work.
+A new transaction runs on top of the pending COMMITs' changes. Whenever one COMMIT is applied, the speculative
+connection must run all the others again, so the limit bounds that repeated work.
 """
 
-MAX_WORK_SECONDS = 0.05  # If a transaction took longer on scratch, or its encoding is larger, then the next
+MAX_WORK_SECONDS = 0.05  # If a transaction took longer in the dry run, or its encoding is larger, then the next
 MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
 
 PINNED_SHARE = 0.2
@@ -57,26 +57,26 @@ class Committing(NamedTuple):
 
 
 class WriterArbiter:
-    """The coordinator that lets the scratch connection and the applier share SQLite's single writer.
+    """The coordinator that lets the speculative connection and the applier share SQLite's single writer.
 
-    A transaction need not wait for this node's pending COMMITs, which were sent but are not applied yet. Scratch
-    keeps the changes of those COMMITs, and the transaction runs on top of the changes.
+    A transaction need not wait for this node's pending COMMITs, which were sent but are not applied yet. The
+    speculative connection keeps the changes of those COMMITs, and the transaction runs on top of the changes.
 
     A transaction's statements run in the transaction's own thread under the mutex, so that a long statement does not
-    block the node's loop. Before writing, the applier interrupts the statement and rolls scratch back. The current
-    transaction is then marked as ``moved``. To continue, the transaction's thread calls :meth:`enter`, which runs the
-    pending COMMITs again. The thread then repeats the transaction's own statements.
+    block the node's loop. Before writing, the applier interrupts the statement and rolls the speculative connection
+    back. The current transaction is then marked as ``moved``. To continue, the transaction's thread calls
+    :meth:`enter`, which runs the pending COMMITs again. The thread then repeats the transaction's own statements.
 
-    No change on scratch is ever kept: the applier runs each transaction from the log. Invariants:
+    No change on the speculative connection is ever kept: the applier runs each transaction from the log. Invariants:
 
-    - While ``_applying`` is true, scratch is not in a transaction, and no thread holds the mutex for longer than a
-      moment (applying may take minutes).
-    - ``_committing`` lists, in order, this node's COMMITs that were sent and are not applied yet. When scratch is in
-      a transaction, that transaction contains every listed COMMIT.
+    - While ``_applying`` is true, the speculative connection is not in a transaction, and no thread holds the mutex
+      for longer than a moment (applying may take minutes).
+    - ``_committing`` lists, in order, this node's COMMITs that were sent and are not applied yet. When the
+      speculative connection is in a transaction, that transaction contains every listed COMMIT.
     """
 
-    def __init__(self, scratch: Scratch) -> None:
-        self._scratch = scratch
+    def __init__(self, speculative: SpeculativeConnection) -> None:
+        self._speculative = speculative
         self._mutex = threading.RLock()  # which knows its owner, also after an interruption
         self._settled = threading.Condition(self._mutex)
         self._turn: Turn | None = None
@@ -87,15 +87,15 @@ class WriterArbiter:
 
     @property
     def turn(self) -> Turn | None:
-        """The turn whose transaction is on scratch at this moment, or None. Any thread."""
+        """The turn whose transaction is on the speculative connection at this moment, or None. Any thread."""
         return self._turn
 
     def is_idle(self, turn: Turn) -> bool:
-        """Return whether a turn's transaction is on scratch, between two statements. Any thread."""
+        """Return whether a turn's transaction is in the dry run, between two statements. Any thread."""
         return self._turn is turn and not turn.timer.busy
 
     def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
-        """Begin or restart a transaction on scratch, and return the state on which the transaction is based.
+        """Begin or restart a transaction in the dry run, and return the state on which the transaction is based.
 
         That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
         applier, or for a COMMIT that must be applied first. ``left()`` returns the seconds that remain for the wait.
@@ -107,9 +107,9 @@ class WriterArbiter:
             if self._turn is not None:
                 if self._turn is not turn:
                     self._turn.lost = self._turn.lost or "another transaction of this node got the write lease"
-                self._scratch_back()
+                self._speculative_back()
             self._turn = turn
-            turn.timer.enter_scratch()
+            turn.timer.enter_speculation()
             turn.timer.begin_work()
             try:
                 while True:
@@ -117,7 +117,7 @@ class WriterArbiter:
                     base = None if self._applying else self._stack_unless_interrupted(turn, pragmas)
                     if base is not None:
                         return base
-                    self._scratch.rollback()
+                    self._speculative.rollback()
                     if (seconds := left()) <= 0:
                         raise LeaseLost("the previous transaction is still being committed or applied")
                     self._settled.wait(seconds)
@@ -126,24 +126,25 @@ class WriterArbiter:
                 turn.timer.end_work(replayed=0.0)
 
     def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
-        """Run statements on scratch, and return the results and whether the transaction is still open.
+        """Run statements in the dry run, and return the results and whether the transaction is still open.
 
-        The results stop at a statement that ended the transaction. Raises Moved if the applier rolled scratch back,
-        and LeaseLost; in both cases, none of the transaction's changes remain on scratch.
+        The results stop at a statement that ended the transaction. Raises Moved if the applier rolled the speculative
+        connection back, and LeaseLost; in both cases, none of the transaction's changes remain on the speculative
+        connection.
         """
         results: list[Ran] = []
         with self._mutex, _Working(self, turn) as work:
             for statement in statements:
-                running = self._running = Running(statement.sql, meant=self._scratch.changed_schema)
+                running = self._running = Running(statement.sql, meant=self._speculative.changed_schema)
                 try:
-                    result = self._scratch.execute(statement)
+                    result = self._speculative.execute(statement)
                     if running.stopped is not None:  # the interrupt came during the statement's last step
                         raise StatementError(apsw.SQLITE_INTERRUPT, running.stopped)
                     results.append(result)
                 except StatementError as error:
                     interrupted = error.code & 0xFF == apsw.SQLITE_INTERRUPT
                     if interrupted or running.stopped is not None:
-                        self._scratch_back()
+                        self._speculative_back()
                     if running.stopped is not None:  # even if a function failed before SQLite could stop
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
@@ -151,78 +152,78 @@ class WriterArbiter:
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
                         turn.needs_committed = True
-                        self._scratch_back()
+                        self._speculative_back()
                     if turn.lost is not None or turn.moved:
                         self._check(turn)
                     results.append(error)
-                    if not self._scratch.in_transaction:
+                    if not self._speculative.in_transaction:
                         break
                 finally:
                     self._running = None
             if turn.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(statements, results):
                 work.replayed = PINNED_SHARE
-            return results, self._scratch.in_transaction
+            return results, self._speculative.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
-        """Interrupt the statement on scratch if it has exceeded a time limit. Never waits. Loop thread.
+        """Interrupt the statement in the dry run if it has exceeded a time limit. Never waits. Loop thread.
 
         ``wanted`` means that other writers are waiting for the write lease. Return None, unless the statement ignores
-        the interrupt, as happens inside a SQL function. Scratch is then unusable, and the result says why the
-        statement was interrupted.
+        the interrupt, as happens inside a SQL function. The speculative connection is then unusable, and the result
+        says why the statement was interrupted.
         """
         running, turn = self._running, self._turn
         if running is not None and turn is not None:
             if turn.ended is not None:
-                self._scratch.interrupt()  # again: the statement may have begun just after the first interrupt
+                self._speculative.interrupt()  # again: the statement may have begun just after the first interrupt
                 return None
             running.stopped = running.stopped or running.overtime(turn, wanted=wanted)
             if running.stopped is not None:
-                self._scratch.interrupt()
+                self._speculative.interrupt()
                 return running.stopped if running.ignores_interrupt() else None
         return None
 
     def open_foreign_keys(self, turn: Turn) -> bool:
         """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, turn):
-            return bool(self._scratch.deferred_violations())
+            return bool(self._speculative.deferred_violations())
 
     def leave(self, turn: Turn) -> None:
-        """Roll the turn's transaction back if still on scratch. Never raises. Call from the transaction's thread."""
+        """Roll the turn's transaction back if it is open. Never raises. Call from the transaction's thread."""
         if self._turn is not turn:
-            return  # only this thread can put the turn on scratch, and other threads may hold the mutex for long
+            return  # only this thread can put the turn in the dry run, and other threads may hold the mutex for long
         with self._mutex:
             if self._turn is turn:
-                self._scratch.undo()
+                self._speculative.undo()
                 self._turn = None
 
     def seen(self, turn: Turn) -> SeenChanges | None:
-        """Return a digest of the changes that the transaction has made on scratch, or None if none is available.
+        """Return a digest of the changes that the transaction has made in the dry run, or None if none is available.
 
         The applier later uses the digest to check that applying the log entry makes the same changes. Raises Moved or
         LeaseLost.
         """
         with self._mutex, _Working(self, turn):
-            return self._scratch.seen()
+            return self._speculative.seen()
 
     def commits(self, turn: Turn, request: Request) -> None:
         """Record that the transaction's COMMIT is about to be sent, so that the next transaction sees the changes.
 
-        The changes normally stay on scratch. If running them again would be too slow or unsafe, the next transaction
-        waits until the COMMIT is applied. Raises Moved or LeaseLost.
+        The changes normally stay on the speculative connection. If running them again would be too slow or unsafe,
+        the next transaction waits until the COMMIT is applied. Raises Moved or LeaseLost.
         """
         with self._mutex, _Working(self, turn):
-            request.seen = self._scratch.seen()
-            alone = request.solo or self._scratch.changed_schema or turn.timer.worked > MAX_WORK_SECONDS
+            request.seen = self._speculative.seen()
+            alone = request.solo or self._speculative.changed_schema or turn.timer.worked > MAX_WORK_SECONDS
             alone = alone or len(request.payload) > MAX_PENDING_BYTES
             if alone:
-                self._scratch.rollback()
+                self._speculative.rollback()
             else:
-                self._scratch.keep()
+                self._speculative.keep()
             self._committing.append(Committing(request.id, request.payload, alone))
             self._turn = None
 
     def commits_alone(self, turn: Turn, request: Request) -> None:
-        """Record that a COMMIT is about to be sent for a transaction that was already rolled back on scratch.
+        """Record that a COMMIT is about to be sent for a transaction that was already rolled back.
 
         The next transaction cannot see the changes there, and so waits until this COMMIT is applied. Raises
         LeaseLost.
@@ -234,7 +235,8 @@ class WriterArbiter:
     def forget(self, request: RequestId) -> None:
         """Stop building on this node's pending (sent, but unapplied) COMMITs if ``request`` is one of them.
 
-        ``request`` has failed or was abandoned, so later transactions must not see its changes on scratch.
+        ``request`` has failed or was abandoned, so later transactions must not see its changes on the speculative
+        connection.
         """
         if any(committing.request == request for committing in self._committing):
             with self._preempting():
@@ -245,11 +247,11 @@ class WriterArbiter:
     def interrupt(self, turn: Turn) -> None:
         """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
         if self._turn is turn and turn.timer.busy:
-            self._scratch.interrupt()
+            self._speculative.interrupt()
 
     @contextmanager
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
-        """Roll scratch back, and block all transactions while the applier writes in the ``with`` block.
+        """Roll the dry run back, and block all transactions while the applier writes in the ``with`` block.
 
         Yield a callback, which the applier calls with the outcomes of the applied requests. The callback removes
         those requests from the pending COMMITs.
@@ -264,14 +266,14 @@ class WriterArbiter:
                 self._settled.notify_all()
 
     def reserve(self) -> bool:
-        """Reserve SQLite's writer for the applier if scratch is idle, and return whether that succeeded. Never waits.
+        """Reserve SQLite's writer for the applier if the dry run is idle, and return whether that succeeded. Never waits.
 
         After a success, no transaction can begin, and the caller must enter :meth:`apply`, which then need not wait.
         """
         if not self._mutex.acquire(blocking=False):
             return False
         try:
-            self._applying = self._turn is None and not self._scratch.in_transaction
+            self._applying = self._turn is None and not self._speculative.in_transaction
             return self._applying
         finally:
             self._mutex.release()
@@ -285,33 +287,33 @@ class WriterArbiter:
             self._committing = []
 
     @contextmanager
-    def without_scratch(self) -> Iterator[None]:
-        """Keep scratch closed while the database file is replaced. Call within :meth:`apply`."""
+    def without_speculation(self) -> Iterator[None]:
+        """Keep the speculative connection closed while the database file is replaced. Call within :meth:`apply`."""
         with self._mutex:
             self._committing = []
-            self._scratch.close()
+            self._speculative.close()
         try:
             yield
         finally:
             with self._mutex:
-                self._scratch.open()
+                self._speculative.open()
 
     def close(self) -> None:
-        """Roll back and close scratch."""
+        """Roll back and close the speculative connection."""
         with self.apply():
-            self._scratch.close()
+            self._speculative.close()
 
     @contextmanager
     def _preempting(self) -> Iterator[None]:
-        """Hold the mutex with scratch rolled back, interrupting any statement that is running on scratch."""
+        """Hold the mutex with the dry run rolled back, interrupting any statement that is running there."""
         on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             turn = self._turn
             if turn is not None and turn.timer.busy:
                 turn.moved = True
-                self._scratch.interrupt()
+                self._speculative.interrupt()
         try:
-            self._scratch_back()
+            self._speculative_back()
             yield
         finally:
             self._mutex.release()
@@ -352,56 +354,56 @@ class WriterArbiter:
             return self._stack(turn, pragmas)
         except BaseException as error:
             if is_interruption(error):
-                self._scratch.recover(error)
+                self._speculative.recover(error)
             elif isinstance(error.__cause__ if isinstance(error, NodeFault) else error, apsw.InterruptError):
                 return None
             raise
 
     def _stack(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
-        """Prepare scratch for a new transaction on top of the pending COMMITs, and return the transaction's base.
+        """Prepare the dry run for a new transaction on top of the pending COMMITs, and return the transaction's base.
 
-        The COMMITs are run again if scratch was rolled back. Return None if the transaction must wait until some of
-        the COMMITs are applied.
+        The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
+        wait until some of the COMMITs are applied.
         """
-        scratch, below = self._scratch, self._committing
+        speculative, below = self._speculative, self._committing
         if len(below) >= MAX_PENDING_COMMITS or any(committing.alone or turn.needs_committed for committing in below):
             return None
-        if not scratch.in_transaction:
-            base: Base = scratch.begin(pragmas)
+        if not speculative.in_transaction:
+            base: Base = speculative.begin(pragmas)
             self._pragmas = dict(pragmas)
             for committing in below:
                 if not self._again(committing):
                     return None
         else:
-            assert scratch.base is not None
-            base = scratch.base
+            assert speculative.base is not None
+            base = speculative.base
         if below:
             if self._pragmas.get("foreign_keys", 1) != pragmas.get("foreign_keys", 1):
                 return None  # SQLite ignores the pragma within a transaction
-            scratch.begin_on_top(pragmas)
+            speculative.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
-        scratch.record(takes_locks=turn.author.takes_locks, meets_locks=turn.meets_locks)
+        speculative.record(takes_locks=turn.author.takes_locks, meets_locks=turn.meets_locks)
         return base
 
     def _again(self, committing: Committing) -> bool:
         transaction = decode_transaction(committing.payload)
         if transaction.pragmas.get("foreign_keys", 1) != self._pragmas.get("foreign_keys", 1):
             return False
-        self._scratch.begin_on_top(transaction.pragmas)
+        self._speculative.begin_on_top(transaction.pragmas)
         for statement in transaction.statements:
             try:
-                digest = result_digest(0, self._scratch.execute(statement))
+                digest = result_digest(0, self._speculative.execute(statement))
             except StatementError as error:
                 digest = result_digest(error.applied_code, None)
             if statement.expect is not None and digest != statement.expect:
                 return False
-        self._scratch.keep()
+        self._speculative.keep()
         return True
 
-    def _scratch_back(self) -> None:
+    def _speculative_back(self) -> None:
         if self._turn is not None:
             self._turn.moved = True
-        self._scratch.rollback()
+        self._speculative.rollback()
 
     def _check_lease(self, turn: Turn) -> None:
         if turn.ended is not None:
@@ -428,10 +430,10 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
 
 
 class _Working:
-    """A context manager that reports a transaction's work on scratch to its timer. Use under WriterArbiter's mutex.
+    """A context manager that reports a transaction's work in the dry run to its timer. Use under WriterArbiter's mutex.
 
-    Entering raises Moved or LeaseLost if the turn's transaction is no longer on scratch. This is a class rather than
-    a generator because a class is faster, and every statement uses one.
+    Entering raises Moved or LeaseLost if the turn's transaction is no longer on the speculative connection. This is a
+    class rather than a generator because a class is faster, and every statement uses one.
     """
 
     __slots__ = ("_arbiter", "_turn", "replayed")
@@ -450,9 +452,9 @@ class _Working:
         self._turn.timer.end_work(replayed=self.replayed)
         if isinstance(exc_info[1], BaseException) and is_interruption(exc_info[1]):
             self._turn.moved = True
-            self._arbiter._scratch.recover(exc_info[1])
+            self._arbiter._speculative.recover(exc_info[1])
             return
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
-            self._arbiter._scratch_back()
+            self._arbiter._speculative_back()
             self._arbiter._check(self._turn)

@@ -233,9 +233,10 @@ class AttachedNode:
     def _await(self, sock: socket.socket, timeout: float | None) -> None:
         """Wait until a reply begins to arrive on ``sock``, and ping the host on another socket meanwhile.
 
-        The wait has no limit while the host answers pings, because a statement on scratch may take any time. The host
-        counts as hung if a ping is unanswered after both CONNECT_TIMEOUT_SECONDS and the request's ``timeout`` (None:
-        the configured one). Raises HostLost, wire.Closed or InternalTimeoutError if the host has ended or hangs.
+        The wait has no limit while the host answers pings, because a statement on the speculative connection may take
+        any time. The host counts as hung if a ping is unanswered after both CONNECT_TIMEOUT_SECONDS and the request's
+        ``timeout`` (None: the configured one). Raises HostLost, wire.Closed or InternalTimeoutError if the host has
+        ended or hangs.
         """
         deadline = monotonic() + (self.config.timeout if timeout is None else timeout)
         while not wire.readable(sock, ALIVE_INTERVAL_SECONDS):
@@ -300,7 +301,7 @@ class AttachedNode:
 
 
 class AttachedSession:
-    """A write transaction whose statements run in the host process, on the host's scratch connection.
+    """A write transaction whose statements run in the host process, on the host's speculative connection.
 
     The class implements :class:`~django_raftsqlite.node.api.BackendSession`. Each instance has its own socket.
     """

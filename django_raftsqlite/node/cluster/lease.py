@@ -44,7 +44,7 @@ class Behind(Exception):
 
 
 class Turn(Latch[int | TurnDenied]):
-    """A transaction's request to use the scratch connection, and the transaction's state while it has the turn.
+    """A transaction's request to use the speculative connection, and the transaction's state while it has the turn.
 
     A waiting thread receives the log index that must be applied first, or a :class:`TurnDenied`. Points in time are
     monotonic seconds. The following attributes describe the transaction:
@@ -56,11 +56,11 @@ class Turn(Latch[int | TurnDenied]):
     - ``since`` is the time when the transaction began, and ``place`` orders the queue.
     - ``ended`` says who ended the transaction by force, and ``committing`` means that this is no longer possible.
 
-    The code that runs statements on scratch maintains the other attributes:
+    The code that runs statements on the speculative connection maintains the other attributes:
 
     - ``lost`` is the reason why the turn was revoked.
     - ``meets_locks`` means that other transactions may have row locks.
-    - ``moved`` means that scratch was rolled back during the turn in order to apply an entry.
+    - ``moved`` means that the speculative connection was rolled back during the turn in order to apply an entry.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
     """
 

@@ -20,7 +20,8 @@ class TurnTimer:
 
     - ``timeouts`` has the policy and the time limits, and ``yields`` means that the turn is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
-    - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on scratch.
+    - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on the speculative
+      connection.
 
     The lease queue reports the waiting writers, under its mutex:
 
@@ -60,8 +61,8 @@ class TurnTimer:
 
     # ---- the transaction's thread
 
-    def enter_scratch(self) -> None:
-        """Record that scratch holds none of the transaction's statements."""
+    def enter_speculation(self) -> None:
+        """Record that the speculative connection holds none of the transaction's statements."""
         self.replay = 0.0
 
     def begin_work(self, *, statement: bool = False) -> None:

@@ -10,8 +10,8 @@ import time
 class _Moment(threading.local):
     """The clock and random seed that SQL's `'now'` and `random()` use on this thread. None selects the real source.
 
-    The values are thread-local, because SQLite calls back on the thread that runs the statement, and readers, scratch
-    and the apply connection run concurrently.
+    The values are thread-local, because SQLite calls back on the thread that runs the statement, and readers, the
+    speculative connection and the apply connection run concurrently.
     """
 
     clock: int | None = None

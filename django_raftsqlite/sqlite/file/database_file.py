@@ -100,8 +100,8 @@ class DatabaseFile:
     def empty_wal(self, keep_waiting: Callable[[], bool]) -> bool:
         """Checkpoint the whole WAL and truncate the -wal file. Return False if readers did not finish in time.
 
-        The scratch connection must be rolled back first, and no connection can write meanwhile. ``keep_waiting`` is
-        called repeatedly while a reader blocks the checkpoint, and may sleep. Raises LostWrite, ForeignWrite and
+        The speculative connection must be rolled back first, and no connection can write meanwhile. ``keep_waiting``
+        is called repeatedly while a reader blocks the checkpoint, and may sleep. Raises LostWrite, ForeignWrite and
         apsw.Error. Frames that were not checkpointed then stay in the WAL.
         """
         self.watch.check_commits()
@@ -110,7 +110,7 @@ class DatabaseFile:
     def trim_wal(self) -> None:
         """Truncate the -wal file to its committed frames. Unlike a checkpoint, this needs no extra disk space.
 
-        The scratch connection must be rolled back first. Raises ForeignWrite, OSError and apsw.Error.
+        The speculative connection must be rolled back first. Raises ForeignWrite, OSError and apsw.Error.
         """
         frames, _ = self.wal.frames()
         self.connection.execute("BEGIN IMMEDIATE")
@@ -125,7 +125,7 @@ class DatabaseFile:
         """Merge the WAL into the database file, so that the file alone is complete, and return the file's identity.
 
         Return None if another connection has the file open. The WAL then stays, and is checkpointed as far as
-        possible. The scratch connection must be closed first, and no entry may be applied afterwards. Raises
+        possible. The speculative connection must be closed first, and no entry may be applied afterwards. Raises
         LostWrite, Damaged and apsw.Error.
         """
         self.wal.repair()

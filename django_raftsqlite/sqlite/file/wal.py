@@ -230,7 +230,7 @@ class WriteAheadLog:
                 raise OSError(str(self._lost_write()))
 
     def repair(self) -> None:
-        """Write and sync the WAL again after a failed fsync. The caller must have rolled back the scratch connection.
+        """Write and sync the WAL again after a failed fsync. The caller must have rolled back the dry run.
 
         Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds the written frames.
         """

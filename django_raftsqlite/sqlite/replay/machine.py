@@ -97,8 +97,9 @@ class StateMachine:
     - ``holders`` has the row locks that older releases have published, as of ``applied_index``.
 
     Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
-    VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and scratch have
-    separate connections. The scratch connection must be rolled back before :meth:`apply`.
+    VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and the
+    speculative connection have separate connections. The speculative connection must be rolled back before
+    :meth:`apply`.
     """
 
     def __init__(

@@ -91,7 +91,7 @@ class Replacer:
         that no transaction based on the earlier content can commit. The state is durable when the method returns.
 
         ``term`` is the entry's term, and ``index`` 0 begins a new log. Pass ``foreign`` if the file may come from
-        another database: its record of backups is then deleted. The scratch connection must be rolled back first.
+        another database: its record of backups is then deleted. The speculative connection must be rolled back first.
         Raises OSError and apsw.Error.
         """
         connection = self._file.connection
@@ -136,7 +136,7 @@ class Replacer:
     def replace(self, copy: Path, check_cancelled: Callable[[], object]) -> None:
         """Replace the file, which may be damaged or missing, with another node's copy, and sync the new file.
 
-        Connections that have the old file open keep seeing the old file, so readers must be notified. The scratch
+        Connections that have the old file open keep seeing the old file, so readers must be notified. The speculative
         connection must be closed first. ``check_cancelled`` works as in :meth:`install`. Raises NoSpace, OSError and
         apsw.Error, and NodeFault if ``copy`` is not a node's database.
         """
@@ -154,8 +154,8 @@ class Replacer:
     def renew(self) -> None:
         """Put copies of the open main and -wal files in place, and open those. A crash at any point loses nothing.
 
-        Both are copied, because SQLite ties a process's -shm to the main file's inode. Scratch and the readers are
-        treated as for :meth:`replace`. Raises NoSpace, NodeFault, OSError and apsw.Error.
+        Both are copied, because SQLite ties a process's -shm to the main file's inode. The speculative connection and
+        the readers are treated as for :meth:`replace`. Raises NoSpace, NodeFault, OSError and apsw.Error.
         """
         file, state = self._file, self._machine.state
         main, wal = Path(file.connection.filename), Path(file.connection.filename_wal)

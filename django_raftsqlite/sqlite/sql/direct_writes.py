@@ -3,7 +3,8 @@
 Every node runs each statement in the log, and a statement cannot be withdrawn. So a direct write must have a bounded
 cost, and must not be able to fail because one machine lacks a feature. Most writes qualify, by scanning at most one
 table and calling no function that could take very long or use much memory. All other writes are first tried on
-scratch. The answer depends on the schema, so a direct write is not applied if the schema has changed meanwhile.
+the speculative connection. The answer depends on the schema, so a direct write is not applied if the schema has
+changed meanwhile.
 """
 
 from __future__ import annotations

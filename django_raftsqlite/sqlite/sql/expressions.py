@@ -1,6 +1,7 @@
 """Detection of calls to SQLite's built-in functions whose time or memory grows faster than the size of the arguments.
 
-SQLite cannot interrupt a single call, so a write with such a call is tried on scratch before it enters the log.
+SQLite cannot interrupt a single call, so a write with such a call is tried on the speculative connection before it
+enters the log.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The trial of a transaction before it is replicated. Nothing here can commit.
 
-- ``scratch`` is the connection of the transaction that has the write lease, and ``views`` has those of all others.
+- ``speculative`` is the connection of the transaction that has the write lease, and ``views`` has those of all
+  others.
 - ``locking`` finds the row locks that a statement needs.
 - ``touched_rows`` records the rows that a statement writes, and ``pinned_rows`` builds SQL that names them.
 """

@@ -1,4 +1,4 @@
-"""A transaction that has the turn reads unchanged tables from the file, and gets the answers of scratch."""
+"""A transaction that has the turn reads unchanged tables from the file, and gets the answers of the dry run."""
 
 import threading
 from math import inf
@@ -30,7 +30,7 @@ serializable = pytest.mark.parametrize("connection", [False], indirect=True)
 
 
 @pytest.fixture(autouse=True)
-def on_scratch(monkeypatch):
+def under_lease(monkeypatch):
     """Return the statements that the host runs. No time limit sends a SELECT there."""
     monkeypatch.setattr(cooperative, "UNSEEN_SECONDS", inf)
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", inf)
@@ -54,9 +54,9 @@ def value(connection, sql):
     return connection.execute(sql).fetchone()[0]
 
 
-def test_a_select_of_unchanged_tables_needs_no_call_to_the_host(connection, on_scratch):
+def test_a_select_of_unchanged_tables_needs_no_call_to_the_host(connection, under_lease):
     connection.execute(FIRST)
-    assert value(connection, UNCHANGED) == 0 and on_scratch[-1] == FIRST
+    assert value(connection, UNCHANGED) == 0 and under_lease[-1] == FIRST
 
 
 def test_a_select_sees_whatever_a_write_has_reached(site, connection):
@@ -131,11 +131,11 @@ def test_a_local_read_is_compared_after_the_loss_of_the_turn(site, connection, e
 
 
 @serializable
-def test_a_slow_select_starts_over_where_the_host_sees_it(connection, on_scratch, monkeypatch):
+def test_a_slow_select_starts_over_where_the_host_sees_it(connection, under_lease, monkeypatch):
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", 0)
     slow = "SELECT (WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 999) SELECT max(i) FROM c)"
     connection.execute(FIRST)
-    assert value(connection, slow) == 999 and on_scratch[-1] == slow
+    assert value(connection, slow) == 999 and under_lease[-1] == slow
 
 
 def test_a_select_that_fails_gives_its_error_and_leaves_the_transaction_open(site, connection):

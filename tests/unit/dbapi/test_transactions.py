@@ -468,7 +468,9 @@ def test_an_error_that_chose_the_branch_is_an_answer_although_its_savepoint_was_
     assert rows(db, "SELECT count(*) FROM note") == [(0,)]
 
 
-def test_an_error_that_a_read_on_scratch_gave_is_an_answer(db: dbapi.Connection, node: DirectNode) -> None:
+def test_an_error_that_a_read_on_the_speculative_connection_gave_is_an_answer(
+    db: dbapi.Connection, node: DirectNode
+) -> None:
     db.execute("INSERT INTO note VALUES ('{')")
     db.execute("BEGIN")
     db.execute("INSERT INTO account VALUES (3, 0)")

@@ -13,7 +13,9 @@ from .test_long_jobs import paused, site
 __all__ = ["site"]
 
 
-def test_scattered_rows_enlarge_the_caches_of_scratch_and_apply_until_the_job_ends(site, monkeypatch):
+def test_scattered_rows_enlarge_the_caches_of_the_speculative_connection_and_apply_until_the_job_ends(
+    site, monkeypatch
+):
     site.rows("CREATE TABLE wide (id INTEGER PRIMARY KEY, n, body)")
     site.rows(f"INSERT INTO wide SELECT value, 0, zeroblob(2100) FROM json_each('{[*range(5000)]}')")
     enlarged, end = {}, WriterCache.end

@@ -19,7 +19,7 @@ from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_S
 from django_raftsqlite.node.apply.speculation import WriterArbiter
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.sqlite.determinism.connections import Snapshot, open_reader
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.clocks import set_time
 from tests.support.nodes import eventually
 from tests.unit.sqlite.replay import REGISTRARS, Replica, open_origin, statement
@@ -35,7 +35,7 @@ class Rig:
         stack.callback(self.replica.close)
         self.replica.apply(open_origin())
         self.replica.done("CREATE TABLE t(id INTEGER PRIMARY KEY, a)")
-        self.arbiter = WriterArbiter(Scratch(path, REGISTRARS, durable=False))
+        self.arbiter = WriterArbiter(SpeculativeConnection(path, REGISTRARS, durable=False))
         stack.callback(self.arbiter.close)
         self.oldest: Snapshot | None = None
         self.offset = 0.0
@@ -142,7 +142,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
 ) -> None:
     """To interrupt it again and again would never make the WAL smaller."""
     rig.write(4, tend=False)
-    rig.arbiter._scratch._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
+    rig.arbiter._speculative._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
     turn, left = Turn("somebody", "UPDATE t SET a = ?"), lambda: 1.0
     rewrite = [statement("UPDATE t SET a = randomblob(131072)")]
     rig.arbiter.enter(turn, {}, left)
@@ -231,7 +231,7 @@ def test_a_reader_of_another_process_is_suspected_where_there_is_none_here(
 
 
 def test_nothing_waits_for_an_old_reader_again_and_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each attempt to empty the WAL takes the transaction at work off scratch and makes writes wait."""
+    """Each attempt to empty the WAL takes the transaction at work off the dry run and makes writes wait."""
     attempts = []
     empty = rig.replica.machine.file.empty_wal
 

@@ -130,7 +130,7 @@ def test_the_first_waits_until_no_other_has_come_for_a_moment(
     assert node.now - began == pytest.approx(leaves)
 
 
-def test_there_are_never_more_than_scratch_holds(node: Node) -> None:
+def test_there_are_never_more_than_the_speculative_connection_holds(node: Node) -> None:
     attempts = [node.attempt() for _ in range(MAX_COMMITS + 1)]
     node.waiting = 100
     first = [node.commits.add(attempt) for attempt in attempts]

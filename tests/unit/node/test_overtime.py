@@ -1,4 +1,4 @@
-"""When a statement on scratch has had its time."""
+"""When a statement on the speculative connection has had its time."""
 
 from __future__ import annotations
 

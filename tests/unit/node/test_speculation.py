@@ -1,4 +1,4 @@
-"""On scratch, a transaction lies on top of those that are being committed, and on nothing else."""
+"""On the speculative connection, a transaction lies on top of those that are being committed, and on nothing else."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from django_raftsqlite.sqlite.entry import (
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.entries import encode_transaction
 from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 
@@ -39,7 +39,7 @@ class Arbiter:
         self.replica.apply(open_origin())
         self.replica.done("CREATE TABLE t (x)")
         self.replica.done("INSERT INTO t VALUES (1)")
-        self.arbiter = WriterArbiter(Scratch(path, self.replica.registrars, durable=False))
+        self.arbiter = WriterArbiter(SpeculativeConnection(path, self.replica.registrars, durable=False))
 
     def begin(self) -> tuple[Turn, Base]:
         turn = Turn("node", "test")

@@ -14,7 +14,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import Replica, statement
 
@@ -41,25 +41,25 @@ def test_a_failed_row_is_not_kept_after_a_transaction_that_deferred(
     assert replica.rows("SELECT * FROM b") == []
 
 
-def test_a_failed_row_is_not_seen_on_scratch_after_a_transaction_that_deferred(
+def test_a_failed_row_is_not_seen_on_the_speculative_connection_after_a_transaction_that_deferred(
     make_replica: Callable[..., Replica], tmp_path: Path
 ) -> None:
     replica = make_replica(*SCHEMA)
-    scratch = Scratch(replica.path, replica.registrars, durable=False)
+    speculative = SpeculativeConnection(replica.path, replica.registrars, durable=False)
     try:
         for deferral in ({"defer_foreign_keys": 1}, {}):
-            scratch.begin(deferral)
+            speculative.begin(deferral)
             if not deferral:
-                scratch.execute(statement("PRAGMA defer_foreign_keys = 1"))
-            scratch.execute(statement(VIOLATION))
-            scratch.rollback()
-            scratch.begin({})
+                speculative.execute(statement("PRAGMA defer_foreign_keys = 1"))
+            speculative.execute(statement(VIOLATION))
+            speculative.rollback()
+            speculative.begin({})
             with pytest.raises(StatementError, match="FOREIGN KEY"):
-                scratch.execute(statement(VIOLATION))
-            assert scratch.execute(statement("SELECT * FROM b")).rows == []
-            scratch.rollback()
+                speculative.execute(statement(VIOLATION))
+            assert speculative.execute(statement("SELECT * FROM b")).rows == []
+            speculative.rollback()
     finally:
-        scratch.close()
+        speculative.close()
 
 
 def test_a_state_pragma_set_within_a_transaction_ends_with_it(make_replica: Callable[..., Replica]) -> None:
@@ -75,15 +75,17 @@ def test_a_state_pragma_set_within_a_transaction_ends_with_it(make_replica: Call
     assert replica.rows("SELECT count(*) FROM t") == [(2,)]
 
 
-def test_a_state_pragma_set_on_scratch_ends_with_its_transaction(make_replica: Callable[..., Replica]) -> None:
+def test_a_state_pragma_set_on_the_speculative_connection_ends_with_its_transaction(
+    make_replica: Callable[..., Replica],
+) -> None:
     replica = make_replica(*SCHEMA)
-    scratch = Scratch(replica.path, replica.registrars, durable=False)
+    speculative = SpeculativeConnection(replica.path, replica.registrars, durable=False)
     try:
-        scratch.begin({})
-        scratch.execute(statement("PRAGMA recursive_triggers = 1"))
-        scratch.rollback()
-        scratch.begin({})
-        assert scratch.execute(statement("PRAGMA recursive_triggers")).rows == [(0,)]
-        scratch.rollback()
+        speculative.begin({})
+        speculative.execute(statement("PRAGMA recursive_triggers = 1"))
+        speculative.rollback()
+        speculative.begin({})
+        assert speculative.execute(statement("PRAGMA recursive_triggers")).rows == [(0,)]
+        speculative.rollback()
     finally:
-        scratch.close()
+        speculative.close()

@@ -15,7 +15,7 @@ import pytest
 
 from django_raftsqlite.sqlite.entry import Outcome, Result, Statement, result_digest
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, statement, use_protocol
 
@@ -63,19 +63,19 @@ INTERACTIVE = (
 
 def seen(replica: Replica) -> list[Statement]:
     """The statements of a transaction with what their author saw."""
-    scratch = Scratch(replica.path, REGISTRARS, durable=False)
+    speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
     writes = []
     try:
-        scratch.begin({})
+        speculative.begin({})
         for number, sql in enumerate(INTERACTIVE):
             write = statement(sql, seed=number)
             try:
-                digest = result_digest(0, scratch.execute(write))
+                digest = result_digest(0, speculative.execute(write))
             except StatementError as error:
                 digest = result_digest(error.code, None)
             writes.append(write._replace(expect=digest))
     finally:
-        scratch.close()
+        speculative.close()
     return writes
 
 

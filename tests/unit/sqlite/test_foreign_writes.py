@@ -42,10 +42,10 @@ def work_at_random(replica, rng):
     """Do what a node does to its own WAL, beside another program's checkpoints."""
     file = replica.machine.file
     with (
-        closing(open_writer(replica.path, REGISTRARS)) as scratch,
+        closing(open_writer(replica.path, REGISTRARS)) as speculative,
         closing(apsw.Connection(str(replica.path))) as reader,
     ):
-        scratch.pragma("cache_size", 5)
+        speculative.pragma("cache_size", 5)
         steps = [
             lambda: replica.done(INSERT),
             lambda: replica.done(INSERT),
@@ -56,7 +56,7 @@ def work_at_random(replica, rng):
             lambda: replica.done("DELETE FROM t"),
             lambda: replica.done("VACUUM", solo=True),
             lambda: by_hand(replica, rng.choice(CHECKPOINTS)),
-            lambda: scratch.execute("BEGIN; INSERT INTO t VALUES (zeroblob(200000)); ROLLBACK"),
+            lambda: speculative.execute("BEGIN; INSERT INTO t VALUES (zeroblob(200000)); ROLLBACK"),
             lambda: reader.execute("COMMIT" if reader.in_transaction else "BEGIN; SELECT count(*) FROM t").fetchall(),
         ]
         for step in rng.choices(steps, k=rng.randrange(20)):

@@ -107,7 +107,7 @@ class TestClock:
         assert before <= seen <= int(time.time())
 
     def test_each_thread_has_its_own(self, connect: Callable[..., Connection]) -> None:
-        """Scratch and apply run at the same time, in other threads than the readers."""
+        """The speculative connection and apply run at the same time, in other threads than the readers."""
         connection = connect()
         seen: list[int] = []
         with replaying(CLOCK, 1):

@@ -29,7 +29,7 @@ from django_raftsqlite.sqlite.entry import (
 from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.tables import load_definitions
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.dumps import dump
 
 from .replay import (
@@ -381,15 +381,15 @@ class TestResultsAndFaults:
         """BUSY depends on this machine."""
         replica = make_replica(TABLE)
         replica.machine._connection.set_busy_timeout(1)
-        scratch = Scratch(replica.path, REGISTRARS)
-        scratch.begin({})
+        speculative = SpeculativeConnection(replica.path, REGISTRARS)
+        speculative.begin({})
         item = replica.next("INSERT INTO t(a) VALUES (1)")
         with pytest.raises(NodeFault) as caught:
             replica.apply(item)
         assert caught.value.retry
-        scratch.rollback()
+        speculative.rollback()
         assert replica.apply(item)[0].status is Status.DONE
-        scratch.close()
+        speculative.close()
 
     def test_a_full_disk_is_a_fault_and_the_entry_is_applied_when_there_is_room(self, make_replica: Make) -> None:
         """SQLITE_FULL rolls everything back; as a result it would fork this node from the others."""
@@ -716,11 +716,11 @@ class TestBases:
         assert replica.run(failing, base=replica.machine.base).status is Status.REPLAY_DIFFERS
         assert replica.rows("SELECT a FROM t") == []
 
-    def test_what_scratch_answered_is_what_apply_gets(self, make_replica: Make) -> None:
+    def test_what_the_speculative_connection_answered_is_what_apply_gets(self, make_replica: Make) -> None:
         """Clock, seed and counters are the statement's; the expectation holds and the transaction commits."""
         replica = make_replica(TABLE, "INSERT INTO t(a) VALUES (1)")
-        scratch = Scratch(replica.path, REGISTRARS)
-        base = scratch.begin({})
+        speculative = SpeculativeConnection(replica.path, REGISTRARS)
+        base = speculative.begin({})
         script = []
         for i, sql in enumerate(
             [
@@ -730,11 +730,11 @@ class TestBases:
             ]
         ):
             one = statement(sql, clock=CLOCK + i, seed=i)
-            script.append(one._replace(expect=result_digest(0, scratch.execute(one))))
-        scratch.rollback()
+            script.append(one._replace(expect=result_digest(0, speculative.execute(one))))
+        speculative.rollback()
         assert base == replica.machine.base
         replica.done(*script, base=base)
-        scratch.close()
+        speculative.close()
 
 
 class TestExactlyOnce:
@@ -858,21 +858,21 @@ class TestForeignWrites:
         with pytest.raises(ForeignWrite, match="gone"):
             replica.done("INSERT INTO t(a) VALUES (2)")
 
-    def test_own_work_readers_and_scratch_are_not_foreign(self, make_replica: Make) -> None:
+    def test_own_work_readers_and_the_speculative_connection_are_not_foreign(self, make_replica: Make) -> None:
         """Checkpoints, VACUUM and rolled-back speculation raise no alarm."""
         replica = make_replica(TABLE)
-        scratch = Scratch(replica.path, REGISTRARS)
+        speculative = SpeculativeConnection(replica.path, REGISTRARS)
         for i in range(3):
-            scratch.begin({})
-            scratch.execute(statement("INSERT INTO t(a) VALUES (random())"))
-            scratch.rollback()
+            speculative.begin({})
+            speculative.execute(statement("INSERT INTO t(a) VALUES (random())"))
+            speculative.rollback()
             replica.done(f"INSERT INTO t(a) VALUES ({i})")
             replica.done("VACUUM", solo=True)
             assert replica.machine.file.empty_wal(lambda: False)
-        scratch.close()
+        speculative.close()
         replica.done("INSERT INTO t(a) VALUES (9)")
 
-    def test_scratch_and_readers_never_checkpoint(self, make_replica: Make) -> None:
+    def test_the_speculative_connection_and_readers_never_checkpoint(self, make_replica: Make) -> None:
         """SQLite's automatic checkpoints would discard a failed fsync."""
         replica = make_replica(TABLE)
         other = open_writer(replica.path, REGISTRARS)

@@ -49,7 +49,7 @@ def test_a_reader_cannot_write(replica: Replica, sql: str) -> None:
 
 
 def test_a_reader_has_functions_foreign_keys_and_the_base(replica: Replica) -> None:
-    """What a statement means there is what it means on scratch."""
+    """What a statement means there is what it means on the speculative connection."""
     reader = open_reader(replica.path, REGISTRARS)
     assert reader.execute("SELECT LPAD('x', 3, 'ab')").fetchall() == [("abx",)]
     assert reader.pragma("foreign_keys") == 1

@@ -1,7 +1,7 @@
 """Random programs, replayed in other batches and with restarts: same file, same digest, same outcomes.
 
-The author's side is played too: an interactive transaction runs on scratch first, with savepoints, and what it kept
-is replicated with the answers it saw.
+The author's side is played too: an interactive transaction runs on the speculative connection first, with savepoints,
+and what it kept is replicated with the answers it saw.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.sqlite.entry import Item, Outcome, Statement, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.text import traits
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.dumps import dump
 
 from .replay import CLOCK, REGISTRARS, Replica, open_origin, use_protocol
@@ -139,7 +139,7 @@ class Author:
 
     def __init__(self, folder: Path, randomness: Any) -> None:
         self.replica = Replica(folder / "author")
-        self.scratch = Scratch(self.replica.path, REGISTRARS, durable=False)
+        self.speculative = SpeculativeConnection(self.replica.path, REGISTRARS, durable=False)
         self.randomness = randomness
         self.moment = CLOCK
         self.items: list[tuple[Item, bool]] = []
@@ -164,19 +164,19 @@ class Author:
             self.interact(step)
 
     def interact(self, step: Interactive) -> None:
-        """Run the script on scratch, keep the net writes with what was seen, and replicate them."""
+        """Run the script in the dry run, keep the net writes with what was seen, and replicate them."""
         pragmas = {"defer_foreign_keys": 1} if step.deferred else {}
-        base = self.scratch.begin(pragmas)
+        base = self.speculative.begin(pragmas)
         writes: list[Statement] = []
         savepoints: list[tuple[str, int]] = []
-        self.scratch.record()
+        self.speculative.record()
         for spoken in step.script:
             if isinstance(spoken, str):
                 verb, name = spoken.split()[0], spoken[-1]
                 names = [known for known, _ in savepoints]
                 if verb != "SAVEPOINT" and name not in names:
                     continue
-                self.scratch.execute(self.statement((spoken, [])))
+                self.speculative.execute(self.statement((spoken, [])))
                 if verb == "SAVEPOINT":
                     savepoints.append((name, len(writes)))
                 else:
@@ -190,20 +190,20 @@ class Author:
             one = self.statement(spoken)
             before = self.changes()
             try:
-                digest = result_digest(0, self.scratch.execute(one))
+                digest = result_digest(0, self.speculative.execute(one))
                 kept = traits(one.sql).verb != "SELECT"
             except StatementError as error:
-                if not self.scratch.in_transaction:
+                if not self.speculative.in_transaction:
                     event("SQLite ended the transaction")
-                    self.scratch.rollback()
+                    self.speculative.rollback()
                     return
                 digest = result_digest(error.code, None)
                 kept = self.changes() != before
             if kept:
                 writes.append(one._replace(expect=digest))
-        failing = self.scratch.deferred_violations() != 0
-        seen, content = self.scratch.seen(), self.content()
-        self.scratch.rollback()
+        failing = self.speculative.deferred_violations() != 0
+        seen, content = self.speculative.seen(), self.content()
+        self.speculative.rollback()
         if failing or not writes:
             return
         # Statements that look at what others changed may see less on replay, without what was undone; the outcome is
@@ -218,20 +218,20 @@ class Author:
 
     def repeats(self, writes: list[Statement], pragmas: dict[str, int], content: list[Any]) -> bool:
         """Whether the writes alone give the answers and the content that the transaction saw."""
-        self.scratch.begin(pragmas)
+        self.speculative.begin(pragmas)
         answers = []
         for write in writes:
             try:
-                answers.append(result_digest(0, self.scratch.execute(write)))
+                answers.append(result_digest(0, self.speculative.execute(write)))
             except StatementError as error:
                 answers.append(result_digest(error.code, None))
         same = answers == [write.expect for write in writes] and self.content() == content
-        self.scratch.rollback()
+        self.speculative.rollback()
         return same
 
     def content(self) -> list[Any]:
-        """All rows that scratch sees."""
-        connection = self.scratch._connection
+        """All rows that the speculative connection sees."""
+        connection = self.speculative._connection
         tables = connection.execute(
             "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', 'virtual')"
             " AND name NOT LIKE '%_raftsqlite_%' AND name NOT LIKE 'sqlite_%' ORDER BY name"
@@ -239,10 +239,10 @@ class Author:
         return [(table, connection.execute(f"SELECT * FROM {table}").fetchall()) for (table,) in tables]
 
     def changes(self) -> int:
-        return self.scratch._connection.counters.total_changes()
+        return self.speculative._connection.counters.total_changes()
 
     def close(self) -> None:
-        self.scratch.close()
+        self.speculative.close()
         self.replica.close()
 
 

@@ -1,4 +1,4 @@
-"""What a transaction saw on scratch is what is committed, or nothing is.
+"""What a transaction saw on the speculative connection is what is committed, or nothing is.
 
 Answers alone do not tell: another row may change, with the same number of rows.
 """
@@ -15,7 +15,7 @@ from django_raftsqlite.sqlite.entry import ChangeFormat, Item, Outcome, SeenChan
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.replay.digest import Recorder
 from django_raftsqlite.sqlite.replay.transactions import MAX_ROWS
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import REGISTRARS, Replica, statement, use_protocol
 
@@ -31,25 +31,25 @@ def replica(make_replica: Callable[..., Replica]) -> Replica:
 
 
 class Author:
-    """Runs transactions on scratch; ``sent`` is what was committed, ``seen`` what was told of it."""
+    """Runs dry runs; ``sent`` is what was committed, ``seen`` what was told of it."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
-        self.scratch = Scratch(replica.path, REGISTRARS, durable=False)
+        self.speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
         self.seen: SeenChanges | None = None
 
     def run(self, *program: str, sent: tuple[str, ...] | None = None) -> Outcome:
         """Run a program, and replicate it; ``sent`` are the statements that are sent in place of all."""
-        base = self.scratch.begin({})
-        self.scratch.record()
+        base = self.speculative.begin({})
+        self.speculative.record()
         digests = {}
         for sql in program:
             try:
-                digests[sql] = result_digest(0, self.scratch.execute(statement(sql)))
+                digests[sql] = result_digest(0, self.speculative.execute(statement(sql)))
             except StatementError as error:
                 digests[sql] = result_digest(error.code, None)
-        self.seen = self.scratch.seen()
-        self.scratch.rollback()
+        self.seen = self.speculative.seen()
+        self.speculative.rollback()
         writes = [statement(sql)._replace(expect=digests.get(sql)) for sql in sent or program]
         (outcome,) = self.replica.apply(self.item(self.replica.next(*writes, base=base)))
         return outcome
@@ -66,7 +66,7 @@ class Author:
 def author(replica: Replica) -> Iterator[Author]:
     author = Author(replica)
     yield author
-    author.scratch.close()
+    author.speculative.close()
 
 
 PROGRAMS = [
@@ -144,11 +144,11 @@ def test_before_the_group_uses_the_protocol_nothing_is_told(make_replica: Callab
     replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)")
     author = Author(replica)
     assert author.run("INSERT INTO t VALUES (1, 1, 1)").status is Status.DONE
-    author.scratch.close()
+    author.speculative.close()
     assert author.seen is None
 
 
-def test_a_table_that_came_later_is_known_on_scratch(author: Author) -> None:
+def test_a_table_that_came_later_is_known_on_the_speculative_connection(author: Author) -> None:
     """What a virtual table keeps in tables of its own is not compared."""
     author.run("INSERT INTO ft VALUES ('x')")
     author.replica.done("CREATE VIRTUAL TABLE later USING fts5(x)")
@@ -161,7 +161,7 @@ class TestMemory:
     def test_a_transaction_that_is_too_large_is_compared_by_its_answers(
         self, author: Author, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("django_raftsqlite.sqlite.trial.scratch.MAX_MEMORY_BYTES", 1000)
+        monkeypatch.setattr("django_raftsqlite.sqlite.trial.speculative.MAX_MEMORY_BYTES", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
         assert author.seen == SeenChanges(ChangeFormat.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]
@@ -238,7 +238,7 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
         author.run("UPDATE w SET x1 = 3", "SELECT 1 FROM nowhere", sent=("UPDATE w SET x1 = 3",)).status
         is Status.DONE
     )
-    author.scratch.close()
+    author.speculative.close()
     assert replica.rows("SELECT x1 FROM w") == [(3,)]
 
 
@@ -253,8 +253,10 @@ def test_a_delete_of_all_rows_is_recorded_although_it_first_ran_unrecorded(autho
     assert replica.rows("SELECT * FROM t") == []
 
 
-def test_scratch_records_a_delete_of_all_rows_that_it_ran_below_another_transaction(author: Author) -> None:
-    author.scratch.begin({})
-    author.scratch.execute(statement("DELETE FROM t"))
-    author.scratch.rollback()
+def test_the_speculative_connection_records_a_delete_of_all_rows_that_it_ran_below_another_transaction(
+    author: Author,
+) -> None:
+    author.speculative.begin({})
+    author.speculative.execute(statement("DELETE FROM t"))
+    author.speculative.rollback()
     assert author.run("DELETE FROM t").status is Status.DONE

@@ -10,7 +10,7 @@ import pytest
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import Replica, encoded, statement, use_protocol
 
@@ -70,16 +70,16 @@ class TestOrphans:
         assert [outcome.code for outcome in outcomes] == [0, apsw.SQLITE_CONSTRAINT_FOREIGNKEY]
         assert library.rows("PRAGMA foreign_key_check") == []
 
-    def test_nor_can_it_on_scratch(self, library: Replica) -> None:
-        scratch = Scratch(library.path, library.registrars, durable=False)
-        scratch.begin({})
+    def test_nor_can_it_on_the_speculative_connection(self, library: Replica) -> None:
+        speculative = SpeculativeConnection(library.path, library.registrars, durable=False)
+        speculative.begin({})
         for sql in MEND:
-            scratch.execute(statement(sql))
-        scratch.keep()
-        scratch.begin_on_top({})
-        scratch.execute(statement(TWO_ORPHANS))
-        assert scratch.deferred_violations()
-        scratch.close()
+            speculative.execute(statement(sql))
+        speculative.keep()
+        speculative.begin_on_top({})
+        speculative.execute(statement(TWO_ORPHANS))
+        assert speculative.deferred_violations()
+        speculative.close()
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from django_raftsqlite.sqlite.determinism.connections import open_reader
 from django_raftsqlite.sqlite.entry import Statement
 from django_raftsqlite.sqlite.errors import Damaged, ForeignWrite, LostWrite
 from django_raftsqlite.sqlite.file.wal import CHECKPOINT_PAGES, intact
-from django_raftsqlite.sqlite.trial.scratch import Scratch
+from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.dumps import dump
 from tests.support.seeds import choose_seed
 from tests.support.syncing import failing_sync
@@ -39,46 +39,48 @@ def replica(make_replica: Make) -> Replica:
 
 
 @pytest.fixture
-def scratch(replica: Replica) -> Iterator[Scratch]:
-    scratch = Scratch(replica.path, REGISTRARS, durable=False)
-    yield scratch
-    scratch.close()
+def speculative(replica: Replica) -> Iterator[SpeculativeConnection]:
+    speculative = SpeculativeConnection(replica.path, REGISTRARS, durable=False)
+    yield speculative
+    speculative.close()
 
 
-def outgrow_cache(scratch: Scratch) -> None:
-    scratch.begin({})
-    scratch.execute(Statement(FILL, None, CLOCK, 7))
-    scratch.rollback()
+def outgrow_cache(speculative: SpeculativeConnection) -> None:
+    speculative.begin({})
+    speculative.execute(Statement(FILL, None, CLOCK, 7))
+    speculative.rollback()
 
 
-def test_a_large_transaction_on_scratch_after_a_checkpoint_is_no_foreign_write(
-    replica: Replica, scratch: Scratch
+def test_a_large_transaction_on_the_speculative_connection_after_a_checkpoint_is_no_foreign_write(
+    replica: Replica, speculative: SpeculativeConnection
 ) -> None:
     """It begins the WAL anew, which other connections cannot tell from a commit."""
     replica.machine.file.wal.write_back()
-    outgrow_cache(scratch)
+    outgrow_cache(speculative)
     replica.done("INSERT INTO t(a) VALUES (2)")
-    outgrow_cache(scratch)
+    outgrow_cache(speculative)
     replica.done("INSERT INTO t(a) VALUES (3)")
     assert replica.rows("SELECT a FROM t") == [(1,), (2,), (3,)]
 
 
-def test_nor_is_it_before_the_next_checkpoint_or_vacuum(replica: Replica, scratch: Scratch) -> None:
+def test_nor_is_it_before_the_next_checkpoint_or_vacuum(replica: Replica, speculative: SpeculativeConnection) -> None:
     """Both change the WAL, in which the cause is found, before the next entry's transaction."""
     replica.machine.file.wal.write_back()
-    outgrow_cache(scratch)
+    outgrow_cache(speculative)
     assert replica.machine.file.empty_wal(lambda: False)
     replica.done("INSERT INTO t(a) VALUES (2)")
     replica.machine.file.wal.write_back()
-    outgrow_cache(scratch)
+    outgrow_cache(speculative)
     replica.done("VACUUM", solo=True)
     assert replica.rows("SELECT a FROM t") == [(1,), (2,)]
 
 
-def test_a_foreign_write_behind_such_a_transaction_is_noticed(replica: Replica, scratch: Scratch) -> None:
+def test_a_foreign_write_behind_such_a_transaction_is_noticed(
+    replica: Replica, speculative: SpeculativeConnection
+) -> None:
     """The WAL holds a commit then, and it is not ours."""
     replica.machine.file.wal.write_back()
-    outgrow_cache(scratch)
+    outgrow_cache(speculative)
     with closing(apsw.Connection(str(replica.path))) as foreign:
         foreign.execute("INSERT INTO t(a) VALUES (2)")
     with pytest.raises(ForeignWrite, match="something else wrote"):
@@ -102,9 +104,9 @@ def test_a_foreign_write_just_before_an_own_checkpoint_is_noticed(replica: Repli
 
 @pytest.mark.parametrize("round_", range(12))
 def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
-    replica: Replica, scratch: Scratch, round_: int
+    replica: Replica, speculative: SpeculativeConnection, round_: int
 ) -> None:
-    """Own checkpoints, readers that come and go, transactions on scratch of any size, open or rolled back."""
+    """Own checkpoints, readers that come and go, dry runs of any size, open or rolled back."""
     chance = random.Random(choose_seed())
     with ExitStack() as stack:
         readers = [stack.enter_context(closing(open_reader(replica.path, REGISTRARS))) for _ in range(2)]
@@ -117,21 +119,21 @@ def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
                 reader.execute("BEGIN").execute("SELECT count(*) FROM t").fetchall()
 
         def speculate() -> None:
-            scratch.rollback()
-            scratch.begin({})
+            speculative.rollback()
+            speculative.begin({})
             sql = FILL if chance.random() < 0.3 else "UPDATE t SET a = 0"
-            scratch.execute(Statement(sql, None, CLOCK, 7))
+            speculative.execute(Statement(sql, None, CLOCK, 7))
 
         def write() -> None:
-            scratch.rollback()
+            speculative.rollback()
             replica.done("INSERT INTO t(a) VALUES (2)")
 
         def empty() -> None:
-            scratch.rollback()
+            speculative.rollback()
             replica.machine.file.empty_wal(lambda: False)
 
         def vacuum() -> None:
-            scratch.rollback()
+            speculative.rollback()
             replica.done("VACUUM", solo=True)
 
         for _ in range(60):

@@ -1,4 +1,4 @@
-"""The scratch connection, on which an interactive transaction runs before replication. Scratch can never commit."""
+"""The speculative connection, on which a transaction runs before replication. It can never commit."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from ..tables import read_place
 from ..text import DDL, DEFINING, DML, QUERIES, traits
 from .locking import Locking, with_new_ids
 
-_REFUSED_ON_SCRATCH = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
+_REFUSED = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
 _BEGIN_TIMEOUT_MS = 2000  # apply has finished by then; the wait covers another process that is exiting
 _MAX_CACHED_TABLES = 4096
 _FULL_BELOW_BYTES = 1024 * 1024
 
 
-class Scratch:
+class SpeculativeConnection:
     """A node's second writable connection, on which transactions are tried but never committed.
 
     A commit hook rejects every commit, so no work here can affect the file, or the plans, cursors or counters of the
@@ -180,7 +180,7 @@ class Scratch:
 
     def _execute(self, statement: Statement) -> Result:
         verb = traits(statement.sql).verb
-        if verb in _REFUSED_ON_SCRATCH:
+        if verb in _REFUSED:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
