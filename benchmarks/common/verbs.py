@@ -21,7 +21,7 @@ from ledger.services import transfer
 from django_raftsqlite import batches, concurrent, reads
 from django_raftsqlite.keys import Namespace
 from django_raftsqlite.locks import lock
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 
 ACCOUNTS = 64
 EVENTS = 2000

@@ -17,12 +17,12 @@ from ..exceptions import CommitOutcomeUnknown, Error, HostLost
 from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, Urgency, WriteSession, Yields
 from ..node.messages.locks import ANY_TABLE, Action, Owner, Reply
 from ..node.start.greenlets import who_replaced_threads
+from ..sqlite.dry_run.locking import RECORD_ALL_ROWS
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import EVERYTHING, SHARED
 from ..sqlite.replay.write_sets import reservation
 from ..sqlite.text import shortened, traits
-from ..sqlite.trial.locking import RECORD_ALL_ROWS
 from .locking.owner import RowLocked, RowLocks, still_locked
 from .locking.statements import NEWEST, LockingStatement
 from .locking.upgrade import begin_without_old_locks, is_locked_by

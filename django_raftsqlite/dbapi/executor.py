@@ -25,7 +25,7 @@ from ..exceptions import (
     ProgrammingError,
     TransactionConflict,
 )
-from ..node.api import LeaseLost, LockTimeouts, Moved, NeedsTrial, Node
+from ..node.api import LeaseLost, LockTimeouts, Moved, NeedsDryRun, Node
 from ..node.messages.locks import Access
 from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
@@ -205,7 +205,7 @@ class Executor:
     def batchable_statement(self, sql: str, parameters: Any, schema: Schema) -> Statement | None:
         """Return the bound statement if it may be sent in one transaction with other writes, or else None.
 
-        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no trial on the speculative
+        Only an INSERT, UPDATE, DELETE or REPLACE qualifies, and only if it needs no dry run on the speculative
         connection.
         """
         if type(parameters) in (tuple, list) and len(parameters) > MAX_PARAMETERS:
@@ -412,7 +412,7 @@ class Executor:
                     result = self._try(timed, parameters, classified, pragmas, deadline, mode=mode)
                 else:
                     result = self._send(sql, parameters, classified, pragmas, deadline, schema=schema)
-            except NeedsTrial:
+            except NeedsDryRun:
                 near_locks = True
                 continue
             except (LeaseLost, TransactionConflict) as error:
@@ -428,7 +428,7 @@ class Executor:
             return self._written(result, classified, None if result.lastrowid is None else Inserted(result.lastrowid))
 
     def _with_log_time(self, sql: str, classified: Classified, deadline: Deadline) -> str:
-        """Replace `raftsqlite_time()` by the present log time, since a trial has no log entry yet."""
+        """Replace `raftsqlite_time()` by the present log time, since a dry run has no log entry yet."""
         if "raftsqlite_time" not in classified.functions:
             return sql
         now = f"({wait_for_turn(lambda _: self._node.log_time(writes=True), deadline.limits, deadline.for_turn())})"
@@ -446,7 +446,7 @@ class Executor:
         *,
         schema: Schema,
     ) -> Result:
-        """Send a write straight to the log, without a trial on the speculative connection, and return the result.
+        """Send a write straight to the log, without a dry run on the speculative connection, and return the result.
 
         Raise LeaseLost if the ``schema`` has changed since the write was judged safe to send this way.
         """

@@ -21,19 +21,19 @@ from ..node.api import (
     Conflict,
     LeaseLost,
     Moved,
-    NeedsTrial,
+    NeedsDryRun,
     Urgency,
     WriteSession,
     Yields,
 )
 from ..node.messages.locks import MAX_LOCKS
+from ..sqlite.dry_run.touched_rows import LargeWrite
+from ..sqlite.dry_run.views import CommittedState, NoView, View
 from ..sqlite.entry import AccessSet, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import LOCKED
 from ..sqlite.tables import read_base
 from ..sqlite.text import traits
-from ..sqlite.trial.touched_rows import LargeWrite
-from ..sqlite.trial.views import CommittedState, NoView, View
 from .cooperative import JOB_WORK, CooperativeTransaction
 from .counting import Inserted
 from .errors import borrowed, from_reader, from_statement
@@ -575,7 +575,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             except RowLocked as blocked:
                 self._yield_to_wait(blocked)
                 self._locks.acquire(blocked.locks)
-            except NeedsTrial:
+            except NeedsDryRun:
                 self._locks.confirm()
                 self._check_foreign_keys()
                 self._locks.acquire(self._write_set.parents())

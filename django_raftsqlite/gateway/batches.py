@@ -33,7 +33,7 @@ from ..exceptions import (
     Unavailable,
     WriteAborted,
 )
-from ..node.api import LeaseLost, NeedsTrial, Node
+from ..node.api import LeaseLost, NeedsDryRun, Node
 from ..node.messages.locks import Access
 from ..node.registry import open_node
 from ..sqlite.entry import Column, Fence, Result, Statement
@@ -343,7 +343,7 @@ class Sender:
         except LeaseLost:
             connection.forget_schema()
             return False
-        except (StatementError, NeedsTrial):
+        except (StatementError, NeedsDryRun):
             # A statement rolled back the request (ON CONFLICT ROLLBACK), or may meet a row lock. Nothing was kept.
             for batch in batches:
                 self._run_alone(batch)

@@ -15,11 +15,11 @@ from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
 from ..sqlite.determinism.connections import PAGE_SIZE
 from ..sqlite.determinism.functions import Registrar
+from ..sqlite.dry_run.views import ViewPool
 from ..sqlite.entry import Answer, Base, Fence, Outcome, Preconditions, Result, RowClaimChange, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
-from ..sqlite.trial.views import ViewPool
 from .events import Observer
 from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .requests import Request
@@ -292,7 +292,7 @@ class Moved(Exception):
     """
 
 
-class NeedsTrial(Exception):
+class NeedsDryRun(Exception):
     """A write was not executed, because it could have met a row lock. The caller must take its locks first."""
 
 
@@ -491,7 +491,7 @@ class Node(Protocol):
         The request is resent under the same id when the leader or the host changes. Raises StatementError,
         Unavailable or LeaseTimeout (certainly not executed), or CommitOutcomeUnknown (the timeout expired). Raises
         LeaseLost (certainly not executed) if the schema has changed, and LockLost if one of the locks was lost.
-        Raises NeedsTrial if a table in ``access`` has row locks.
+        Raises NeedsDryRun if a table in ``access`` has row locks.
         """
 
     def submit_groups(

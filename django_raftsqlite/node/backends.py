@@ -22,9 +22,9 @@ from ..common.shortages import outlives_shortages
 from ..exceptions import HostLost, OperationalError, Unavailable
 from ..sqlite import forking
 from ..sqlite.determinism.connections import Snapshot
+from ..sqlite.dry_run.views import ViewPool
 from ..sqlite.errors import NodeFault
 from ..sqlite.file.readers import ReaderPool
-from ..sqlite.trial.views import ViewPool
 from .api import Backend, NodeConfig
 from .apply.old_readers import SnapshotWatch
 from .apply.reserve import reserve_next_start, space_to_start

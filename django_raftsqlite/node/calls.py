@@ -218,7 +218,7 @@ class Calls:
 
     def _note_outcome(self, request: Request, status: Status) -> None:
         client = self._leader_client.row_locks
-        if status is Status.NEEDS_TRIAL:
+        if status is Status.NEEDS_DRY_RUN:
             client.has_locks = True
         if request.access.number and status is not Status.REFUSED:
             client.finish_commit(request.access.owner, is_committed=status is Status.DONE)
@@ -255,7 +255,7 @@ class Calls:
             return settlement
         if isinstance(settlement, RequestRefused):
             if settlement.reason == "row locks":
-                return Outcome(Status.NEEDS_TRIAL)
+                return Outcome(Status.NEEDS_DRY_RUN)
             if settlement.reason == "stopped":
                 raise HostLost(str(settlement))
             if attempt.sent == 0 or settlement.reason not in {"failed", "suspect"}:

@@ -17,7 +17,7 @@ from ..exceptions import (
 from ..raft.config import RaftView
 from ..sqlite.entry import Outcome, Status
 from ..sqlite.errors import StatementError
-from .api import Conflict, Ended, LeaseLost, NeedsTrial
+from .api import Conflict, Ended, LeaseLost, NeedsDryRun
 from .cluster.health import RequestRefused
 from .cluster.leader import waits_for_copies
 from .cluster.lease import TurnDenied
@@ -41,8 +41,8 @@ def raise_unless_done(outcome: Outcome) -> None:
                 "the transaction was rolled back on all nodes: its replay gave different results from its first run "
                 f"({outcome.message or 'no details'})"
             )
-        case Status.NEEDS_TRIAL:
-            raise NeedsTrial
+        case Status.NEEDS_DRY_RUN:
+            raise NeedsDryRun
         case Status.FENCED:
             raise LockLost(f"the transaction was rolled back: {outcome.message}")
         case Status.ABORTED:

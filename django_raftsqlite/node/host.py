@@ -23,11 +23,11 @@ from ..raft.members import Members
 from ..raft.net.handshake import Difference, Facts, Hello
 from ..raft.storage.log import LogFault, StateMismatch
 from ..sqlite.determinism.connections import Snapshot
+from ..sqlite.dry_run.speculative import SpeculativeConnection
 from ..sqlite.entry import ItemKind
 from ..sqlite.errors import Distrust, ForeignWrite
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
-from ..sqlite.trial.speculative import SpeculativeConnection
 from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts

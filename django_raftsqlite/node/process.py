@@ -25,7 +25,7 @@ from .api import (
     LeaseLost,
     LockTimeouts,
     Moved,
-    NeedsTrial,
+    NeedsDryRun,
     NodeConfig,
     Renewed,
     Urgency,
@@ -422,7 +422,7 @@ class Session:
             )
         except (StatementError, Moved):
             raise
-        except NeedsTrial:
+        except NeedsDryRun:
             raise LeaseLost("another transaction got row locks meanwhile") from None
         except BaseException:
             session.rollback()  # ends the session, even if the COMMIT never reached it

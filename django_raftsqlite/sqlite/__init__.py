@@ -18,7 +18,7 @@ The parts are listed in import order. Each part may import only from parts with 
 3. ``sql`` classifies statements, and refuses SQL that cannot be replicated.
 4. ``file`` manages the database file: its WAL, its readers and its copies.
 5. ``replay`` applies log entries.
-6. ``trial`` tries transactions before they are replicated.
+6. ``dry_run`` tries transactions before they are replicated.
 7. The modules that analyze encoded requests:
 
    - ``cleanup`` recognizes the transactions that are still admitted when a disk is full.

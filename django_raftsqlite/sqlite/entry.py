@@ -188,7 +188,7 @@ class Status(enum.IntEnum):
     INCOMPLETE = 5  # Some parts of the request are missing. The request was certainly not executed.
     FENCED = 6  # The lock that guards the write is no longer held. No changes are kept.
     ABORTED = 7  # No member could apply the request, so the cluster aborted it. No changes are kept.
-    NEEDS_TRIAL = 8  # The request could have met a row lock. It was not executed.
+    NEEDS_DRY_RUN = 8  # The request could have met a row lock. It was not executed.
 
 
 @dataclass(slots=True)
@@ -207,24 +207,24 @@ class Outcome:
 
 
 class ChangeFormat(enum.IntEnum):
-    """The format of the digest of the rows that a transaction changed in its trial on the speculative connection."""
+    """The format of the digest of the rows that a transaction changed in its dry run."""
 
     COUNTED = 0
     """No digest: only the number of rows is used, because the changes were too large to record."""
     RECORDED = 1
     """The kind of digest that hashes the changes in the order in which SQLite's session extension lists them."""
     BY_ROW = 2
-    """The kind of digest that hashes the changed rows in sorted order, for a trial that rolled back some changes.
+    """The kind of digest that hashes the changed rows in sorted order, for a dry run that rolled back some changes.
 
     Such changes affect the order of SQLite's session extension but are not in the log, so replay's order could
     differ.
     """
     TABLES = 3
-    """The kind of digest that hashes whole tables, for a trial whose changes could not be recorded."""
+    """The kind of digest that hashes whole tables, for a dry run whose changes could not be recorded."""
 
 
 class SeenChanges(NamedTuple):
-    """A digest of the row changes that a transaction made in its trial run, which replay must reproduce.
+    """A digest of the row changes that a transaction made in its dry run, which replay must reproduce.
 
     ``way`` is the format. ``digest`` has :data:`SEEN_BYTES` bytes, or is empty if ``way`` is COUNTED.
     ``tables`` names the hashed tables if ``way`` is TABLES.
@@ -295,7 +295,7 @@ class Transaction:
     - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
     - ``preconditions`` is set for a write set, which needs no base (since ``LOCK_MANAGER_SINCE``).
     - ``definitions`` is set for a direct write: the count of schema changes (see :class:`~.tables.State`) when the
-      write was judged safe without a trial. The write is not applied if the count has changed since.
+      write was judged safe without a dry run. The write is not applied if the count has changed since.
     - ``pragmas`` holds the connection's pragmas that differ from their defaults, such as ``{"foreign_keys": 0}``.
     - ``low_water`` is the lowest sequence number whose outcome the sending process may still request. Older outcomes
       are discarded.
@@ -396,7 +396,7 @@ class Item(NamedTuple):
 
 
 def with_seen(item: Item, seen: SeenChanges) -> Item:
-    """Wrap a transaction's item in a SEEN item, which adds a digest of the rows that the trial run changed."""
+    """Wrap a transaction's item in a SEEN item, which adds a digest of the rows that the dry run changed."""
     head = bytes([item.kind, seen.way]) + seen.digest
     if seen.way is ChangeFormat.TABLES:
         names = "".join(f"{name}\0" for name in seen.tables).encode()
@@ -405,7 +405,7 @@ def with_seen(item: Item, seen: SeenChanges) -> Item:
 
 
 def without_seen(item: Item) -> tuple[Item, SeenChanges | None]:
-    """Split a SEEN item into the transaction's item and the digest of the rows that the trial run changed.
+    """Split a SEEN item into the transaction's item and the digest of the rows that the dry run changed.
 
     Any other kind of item is returned unchanged, with None for the digest. Raises MalformedEntry.
     """

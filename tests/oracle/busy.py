@@ -17,8 +17,8 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.dbapi import cooperative, read_committed
 from django_raftsqlite.dbapi.locking import merging, pace, write_set
 from django_raftsqlite.node.rows import lock_manager, lock_table
+from django_raftsqlite.sqlite.dry_run import touched_rows
 from django_raftsqlite.sqlite.sql.direct_writes import Schema
-from django_raftsqlite.sqlite.trial import touched_rows
 
 from .models import Product
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 SCHEMA = (
     # The column ``plain`` lists the operations that count by direct write. A write that fires the trigger needs a
-    # trial.
+    # dry run.
     "CREATE TABLE counter (k INTEGER PRIMARY KEY, n INTEGER NOT NULL, plain TEXT NOT NULL)",
     "CREATE TABLE done (op INTEGER NOT NULL, k INTEGER NOT NULL, n INTEGER NOT NULL, at TEXT, r, filler TEXT)",
     "CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance >= 0))",
@@ -179,7 +179,7 @@ class Client:
     # Actions
 
     def _plain(self, connection: Connection) -> None:
-        """Increment a counter with a direct write, which enters the log without a trial."""
+        """Increment a counter with a direct write, which enters the log without a dry run."""
         self._count(
             connection,
             "UPDATE counter SET n = n + 1, "
@@ -215,7 +215,7 @@ class Client:
             self.expect(error)
 
     def _autocommit(self, connection: Connection) -> None:
-        """Increment a counter with one autocommit statement that reads and writes, and so needs a trial first."""
+        """Increment a counter with one autocommit statement that reads and writes, and so needs a dry run first."""
         self._count(
             connection,
             "INSERT INTO done SELECT ?, k, n, CURRENT_TIMESTAMP, random(), ? FROM counter WHERE k = ? RETURNING n",

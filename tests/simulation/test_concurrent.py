@@ -10,8 +10,8 @@ from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.script import Script
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .scripted import scripted
 

@@ -22,13 +22,15 @@ from django_raftsqlite.node.api import (
     LeaseLost,
     LockTimeouts,
     Moved,
-    NeedsTrial,
+    NeedsDryRun,
     NodeConfig,
     Urgency,
     Yields,
 )
 from django_raftsqlite.node.messages.locks import ANY_TABLE, Access
 from django_raftsqlite.node.rows.lock_manager import LockManager
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
+from django_raftsqlite.sqlite.dry_run.views import ViewPool
 from django_raftsqlite.sqlite.entry import (
     Answer,
     Base,
@@ -51,8 +53,6 @@ from django_raftsqlite.sqlite.file.readers import ReaderPool
 from django_raftsqlite.sqlite.replay.locks import LockRequest, SentLockRequest
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.write_sets import lock_state_item
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
-from django_raftsqlite.sqlite.trial.views import ViewPool
 from tests.support.entries import encode_transaction
 
 SQLITE_CONSTRAINT_FOREIGNKEY = 787
@@ -295,7 +295,7 @@ class DirectNode:
         with self._applying:
             if not self.lock_manager.admits(access):
                 self.lock_manager.refuse(access)
-                return Outcome(Status.NEEDS_TRIAL)
+                return Outcome(Status.NEEDS_DRY_RUN)
             if transaction.base is None:
                 self._store_counters(access)
             outcome = self._apply(item if seen is None else with_seen(item, seen), solo=solo)[0][1]
@@ -428,8 +428,8 @@ def result_of(outcome: Outcome) -> Result:
         raise StatementError(outcome.code, outcome.message)
     if outcome.status is Status.CONFLICT:
         raise Conflict(outcome.message or "another transaction was committed first")
-    if outcome.status is Status.NEEDS_TRIAL:
-        raise NeedsTrial
+    if outcome.status is Status.NEEDS_DRY_RUN:
+        raise NeedsDryRun
     if outcome.status is Status.FENCED:
         raise LockLost(outcome.message)
     if outcome.status is Status.REPLAY_DIFFERS:

@@ -201,7 +201,7 @@ ORDER = {
         "sql",
         "file",
         "replay",
-        "trial",
+        "dry_run",
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [

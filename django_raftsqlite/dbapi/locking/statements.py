@@ -9,13 +9,13 @@ from itertools import compress, islice
 
 from ...exceptions import LeaseTimeout
 from ...node.messages.locks import Action, Ids
+from ...sqlite.dry_run.locking import skipping
+from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import AccessSet, Candidates, NewIds, Result, Row, RowLock, Statement
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import PROBE, WHOLE
 from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
 from ...sqlite.text import MAX_CACHED_LENGTH, traits
-from ...sqlite.trial.locking import skipping
-from ...sqlite.trial.views import CommittedState
 from .owner import RowLocked, RowLocks
 
 SPARE_ROWS = 16

@@ -9,6 +9,8 @@ from itertools import chain, groupby, pairwise
 from operator import xor
 
 from ...exceptions import InternalError
+from ...sqlite.dry_run.locking import REPLAY
+from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import (
     AccessSet,
     CheckedRows,
@@ -28,8 +30,6 @@ from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import SHARED
 from ...sqlite.replay.write_sets import hash_rows
 from ...sqlite.text import shortened
-from ...sqlite.trial.locking import REPLAY
-from ...sqlite.trial.views import CommittedState
 from ..pinning import CannotPin, pin
 from .merging import merged, pinned_statement
 from .owner import rolled_back

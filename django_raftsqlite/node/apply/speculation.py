@@ -10,6 +10,8 @@ from typing import NamedTuple
 import apsw
 
 from ...common.interruptions import is_interruption, on_interruption
+from ...sqlite.dry_run.locking import REPLAY
+from ...sqlite.dry_run.speculative import SpeculativeConnection
 from ...sqlite.entry import (
     Base,
     Outcome,
@@ -22,8 +24,6 @@ from ...sqlite.entry import (
     result_digest,
 )
 from ...sqlite.errors import NodeFault, StatementError
-from ...sqlite.trial.locking import REPLAY
-from ...sqlite.trial.speculative import SpeculativeConnection
 from ..api import Ended, LeaseLost, Moved, Yields
 from ..cluster.lease import Turn
 from ..requests import Request

@@ -63,7 +63,7 @@ def limited(search: Search, limit: float) -> Search:
             raise_if_interruption(error)
             if limit < APPLY_TIMEOUT_SECONDS:
                 raise
-            return search(pattern, text)  # the write passed a trial before the commit
+            return search(pattern, text)  # the write passed a dry run before the commit
         return process.search(pattern, text, limit)
 
     return regexp

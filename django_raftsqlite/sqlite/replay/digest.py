@@ -113,10 +113,10 @@ class Recorder:
         return True
 
     def seen(self, *, disturbed: bool) -> SeenChanges | None:
-        """Return a hash of the rows changed in a trial, which each node checks when it applies the transaction.
+        """Return a hash of the rows changed in a dry run, which each node checks when it applies the transaction.
 
         The result has no hash if the changes could not be recorded, and is None if no comparison is possible for
-        another reason. Pass ``disturbed`` if the trial rolled back some of its changes. The nodes never make those
+        another reason. Pass ``disturbed`` if the dry run rolled back some of its changes. The nodes never make those
         changes, and may list the rows in a different order, so the hash then ignores the order.
         """
         session = self._session

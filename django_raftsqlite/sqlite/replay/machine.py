@@ -300,7 +300,7 @@ class StateMachine:
         """Return the stored outcome of a request, or None if no outcome is stored.
 
         An outcome with the status DONE may lack its ``result``. The request is then committed, but its result rows
-        were not stored, because they were too large or the sender already had them from its trial.
+        were not stored, because they were too large or the sender already had them from its dry run.
         """
         return load_outcome(self._connection, request)
 
@@ -397,7 +397,7 @@ class StateMachine:
             node_fault = self._fault(error)
             cause = cause_of(node_fault) if index > self.applied_index else None
             if cause is not None and committing:
-                work = self._find_by_trials(index, term, decode_entry(data), forced)
+                work = self._find_by_dry_runs(index, term, decode_entry(data), forced)
             if cause is not None and work is not None:
                 raise RequestFault(str(node_fault), work, cause) from (node_fault.__cause__ or node_fault)
             raise node_fault from node_fault.__cause__
@@ -419,7 +419,9 @@ class StateMachine:
         node_fault.__cause__ = error
         return node_fault
 
-    def _find_by_trials(self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]) -> Work | None:
+    def _find_by_dry_runs(
+        self, index: int, term: int, entry: Entry, forced: dict[int, Decision | None]
+    ) -> Work | None:
         """Find the request to blame after the entry's COMMIT has failed, or return None if no request is to blame.
 
         Among several requests, a binary search finds the first that fails. Each of its runs is rolled back.
@@ -538,7 +540,7 @@ class StateMachine:
                 if isinstance(operation, LoggedLockRequest):
                     outcome = draft.request_lock(operation)
                 elif isinstance(operation, RefusedRequest):
-                    outcome = draft.abort(operation, Outcome(Status.NEEDS_TRIAL))
+                    outcome = draft.abort(operation, Outcome(Status.NEEDS_DRY_RUN))
                 elif position in self._failed:
                     outcome = draft.abort(operation, self._failed[position])
                 elif isinstance(operation, Part):
@@ -725,7 +727,7 @@ class StateMachine:
             return Outcome(Status.CONFLICT, message="the schema for which it was meant is gone")
         texts = {statement.sql for statement in transaction.statements} if draft.holders else ()
         blocked = any(may_be_blocked(self._connection, draft.holders, sql) for sql in texts)
-        return Outcome(Status.NEEDS_TRIAL) if blocked else None
+        return Outcome(Status.NEEDS_DRY_RUN) if blocked else None
 
 
 _DECIDED = Outcome(

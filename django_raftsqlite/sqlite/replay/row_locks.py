@@ -75,7 +75,7 @@ def drop_unclaimed(connection: apsw.Connection, holders: Holders, locks: Locks) 
 
 
 def may_be_blocked(connection: apsw.Connection, holders: Holders, sql: str) -> bool:
-    """Return whether a direct write could meet a row lock, so that it needs a trial on the speculative connection."""
+    """Return whether a direct write could meet a row lock, so that it needs a dry run."""
     tables, keyed, awaited = (frozenset().union(*each) for each in zip(*holders.values(), strict=True))
     if traits(sql).verb not in DML:
         return not tables.isdisjoint(redefined_names(sql))

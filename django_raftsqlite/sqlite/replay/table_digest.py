@@ -25,7 +25,7 @@ _VALUE = "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) ELSE {0} END"  # t
 
 
 class ReachedTables:
-    """The tables and functions that a trial's writes may reach, judging by their SQL. Belongs to one trial."""
+    """The tables and functions that a dry run's writes may reach, judging by their SQL. Belongs to one dry run."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

@@ -202,9 +202,10 @@ class TransactionRunner:
         """Run the transaction at ``position`` in the current entry within a savepoint, and return the result.
 
         The savepoint is used even for an entry's only transaction, because savepoints affect virtual tables. ``seen``
-        describes the rows changed in the sender's trial, if known. ``solo`` means that the transaction has the entry
-        to itself. ``protocol`` is the cluster's protocol version. ``suspected`` marks a second run after SQLITE_FULL.
-        An exhausted AUTOINCREMENT then fails the transaction, whereas a full disk is a fault of the node.
+        describes the rows changed in the sender's dry run, if known. ``solo`` means that the transaction has the
+        entry to itself. ``protocol`` is the cluster's protocol version. ``suspected`` marks a second run after
+        SQLITE_FULL. An exhausted AUTOINCREMENT then fails the transaction, whereas a full disk is a fault of the
+        node.
 
         Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
@@ -278,7 +279,7 @@ class TransactionRunner:
     def _recorded(self, run: Callable[[], Decision], seen: SeenChanges | None) -> Decision:
         """Run a transaction, and return the result with a hash of all changed rows.
 
-        ``seen`` is the hash from the sender's trial. If the two differ, the transaction is undone and fails.
+        ``seen`` is the hash from the sender's dry run. If the two differ, the transaction is undone and fails.
         """
         self._recorder.start()
         try:

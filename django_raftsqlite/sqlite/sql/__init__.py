@@ -4,7 +4,7 @@
 - ``create_table`` reads the columns and constraints of a table from its SQL.
 - ``definitions`` refuses triggers, views and virtual tables that name an unknown function or module.
 - ``pragmas`` has the rule for each pragma, and sets the pragmas that travel with a transaction.
-- ``direct_writes`` decides which writes may enter the log without a trial.
+- ``direct_writes`` decides which writes may enter the log without a dry run.
 - ``table_keys`` describes the keys of a table, and ``selects`` finds the tables of a SELECT ... FOR UPDATE.
 - ``expressions`` finds function calls that are too expensive for a direct write.
 """

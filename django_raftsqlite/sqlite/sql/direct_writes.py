@@ -1,4 +1,4 @@
-"""The rules for direct writes, which enter the log without a trial.
+"""The rules for direct writes, which enter the log without a dry run.
 
 Every node runs each statement in the log, and a statement cannot be withdrawn. So a direct write must have a bounded
 cost, and must not be able to fail because one machine lacks a feature. Most writes qualify, by scanning at most one
@@ -101,7 +101,7 @@ class Schema:
         return locks + [RowLock(each, WHOLE, SHARED) for each in self.parents.get(reached[0], ()) if verb != "DELETE"]
 
     def is_direct(self, sql: str, found: Classified, parameters: Any = ()) -> bool:
-        """Return whether a write may enter the log without a trial."""
+        """Return whether a write may enter the log without a dry run."""
         verb = found.keyword
         if found.selects or (not found.functions.isdisjoint(SEARCHING) and any_long(parameters)):
             return False

@@ -17,9 +17,9 @@ from django_raftsqlite.node.cluster.turn_timer import TurnTimer
 from django_raftsqlite.node.exactly_once import RequestSender
 from django_raftsqlite.node.rows import lock_manager, renewals
 from django_raftsqlite.sqlite import lock_modes
+from django_raftsqlite.sqlite.dry_run import locking, touched_rows
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
-from django_raftsqlite.sqlite.trial import locking, touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ignored_locks, prefer_the_lease

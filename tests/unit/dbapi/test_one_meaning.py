@@ -279,7 +279,7 @@ def test_no_write_uses_a_module_of_an_extension_even_if_the_file_came_with_its_t
 
 
 def test_nothing_is_registered_on_the_speculative_connection_alone(start, extension):
-    """A later write would pass its trial there, and then fail on every member."""
+    """A later write would pass its dry run there, and then fail on every member."""
     db = start(for_writes(extension))
     db.executescript(TAGS)
     refused_beyond_plain_reads(db, SETUP)

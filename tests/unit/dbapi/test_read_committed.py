@@ -29,11 +29,11 @@ from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.rows import renewals
 from django_raftsqlite.node.rows.lock_table import LockTable
 from django_raftsqlite.sqlite import lock_modes
+from django_raftsqlite.sqlite.dry_run import touched_rows
 from django_raftsqlite.sqlite.file.copying import Layout
 from django_raftsqlite.sqlite.replay.restoring import prepare
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from django_raftsqlite.sqlite.sql.selects import locking_options
-from django_raftsqlite.sqlite.trial import touched_rows
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 from tests.support.row_locks import ask_manager, held_locks, ignored_locks, prefer_the_lease, waiters

@@ -13,9 +13,9 @@ from django_raftsqlite.dbapi.locking import merging, write_set
 from django_raftsqlite.exceptions import IntegrityError
 from django_raftsqlite.node.api import NodeConfig, Urgency
 from django_raftsqlite.node.process import ProcessNode
+from django_raftsqlite.sqlite.dry_run import touched_rows
 from django_raftsqlite.sqlite.lock_modes import WHOLE
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
-from django_raftsqlite.sqlite.trial import touched_rows
 from tests.support.deadlines import scaled
 from tests.support.row_locks import ask_manager, held_locks
 from tests.support.seeds import choose_seed

@@ -23,7 +23,7 @@ from django_raftsqlite import TransactionConflict
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
-from django_raftsqlite.sqlite.trial.views import View
+from django_raftsqlite.sqlite.dry_run.views import View
 from tests.support.deadlines import scaled
 from tests.support.row_locks import prefer_the_lease
 

@@ -1,4 +1,4 @@
-"""The trial on plain SQLite names each table that fails there, with the cause."""
+"""The dry run on plain SQLite names each table that fails there, with the cause."""
 
 from __future__ import annotations
 

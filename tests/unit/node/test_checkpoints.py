@@ -19,7 +19,7 @@ from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_S
 from django_raftsqlite.node.apply.speculation import WriterArbiter
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.sqlite.determinism.connections import Snapshot, open_reader
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from tests.support.clocks import set_time
 from tests.support.nodes import eventually
 from tests.unit.sqlite.replay import REGISTRARS, Replica, open_origin, statement

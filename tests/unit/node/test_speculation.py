@@ -14,6 +14,7 @@ from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
 from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
 from django_raftsqlite.node.cluster.lease import Turn
 from django_raftsqlite.node.requests import Request
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import (
     Base,
     Item,
@@ -24,7 +25,6 @@ from django_raftsqlite.sqlite.entry import (
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import StatementError
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.entries import encode_transaction
 from tests.unit.sqlite.replay import ORIGIN, Replica, encoded, open_origin, statement
 

@@ -81,7 +81,7 @@ def test_another_programs_write_right_after_a_failed_one_is_still_found(make_rep
 
 
 @pytest.mark.parametrize("culprit", range(4))
-def test_after_an_error_at_commit_trials_find_the_request_and_keep_nothing(make_replica, culprit):
+def test_after_an_error_at_commit_dry_runs_find_the_request_and_keep_nothing(make_replica, culprit):
     """The row fits into SQLite's cache, so nothing is written before COMMIT."""
     replica = make_replica(TABLE)
     items = inserts(replica, *("randomblob(1500000)" if position == culprit else position for position in range(4)))

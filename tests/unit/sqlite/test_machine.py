@@ -15,6 +15,7 @@ import pytest
 
 from django_raftsqlite.common.protocols import TRIED_SINCE
 from django_raftsqlite.sqlite.determinism.connections import open_writer
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import (
     Base,
     Entry,
@@ -29,7 +30,6 @@ from django_raftsqlite.sqlite.entry import (
 from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.tables import load_definitions
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.dumps import dump
 
 from .replay import (

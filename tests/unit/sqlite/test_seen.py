@@ -11,11 +11,11 @@ import apsw
 import pytest
 
 from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import ChangeFormat, Item, Outcome, SeenChanges, Status, result_digest, with_seen
 from django_raftsqlite.sqlite.errors import StatementError
 from django_raftsqlite.sqlite.replay.digest import Recorder
 from django_raftsqlite.sqlite.replay.transactions import MAX_ROWS
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import REGISTRARS, Replica, statement, use_protocol
 
@@ -161,7 +161,7 @@ class TestMemory:
     def test_a_transaction_that_is_too_large_is_compared_by_its_answers(
         self, author: Author, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("django_raftsqlite.sqlite.trial.speculative.MAX_MEMORY_BYTES", 1000)
+        monkeypatch.setattr("django_raftsqlite.sqlite.dry_run.speculative.MAX_MEMORY_BYTES", 1000)
         assert author.run("UPDATE t SET a = a + 1").status is Status.DONE
         assert author.seen == SeenChanges(ChangeFormat.COUNTED, b"")
         assert author.replica.rows("SELECT DISTINCT a FROM t") == [(1,)]

@@ -8,9 +8,9 @@ import apsw
 import pytest
 
 from django_raftsqlite.common.protocols import NEWEST
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import Status
 from django_raftsqlite.sqlite.replay.digest import MAX_MEMORY_BYTES, Recorder
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 
 from .replay import Replica, encoded, statement, use_protocol
 

@@ -13,10 +13,10 @@ import apsw
 import pytest
 
 from django_raftsqlite.sqlite.determinism.connections import open_reader
+from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import Statement
 from django_raftsqlite.sqlite.errors import Damaged, ForeignWrite, LostWrite
 from django_raftsqlite.sqlite.file.wal import CHECKPOINT_PAGES, intact
-from django_raftsqlite.sqlite.trial.speculative import SpeculativeConnection
 from tests.support.dumps import dump
 from tests.support.seeds import choose_seed
 from tests.support.syncing import failing_sync

@@ -1,4 +1,4 @@
-"""The trial of a transaction before it is replicated. Nothing here can commit.
+"""The dry run of a transaction before it is replicated. Nothing here can commit.
 
 - ``speculative`` is the connection of the transaction that has the write lease, and ``views`` has those of all
   others.

@@ -39,7 +39,7 @@ class SpeculativeConnection:
     """A node's second writable connection, on which transactions are tried but never committed.
 
     A commit hook rejects every commit, so no work here can affect the file, or the plans, cursors or counters of the
-    connection that applies the log. A trial holds SQLite's write lock, so roll it back before applying an entry.
+    connection that applies the log. A dry run holds SQLite's write lock, so roll it back before applying an entry.
 
     A transaction can be tried on top of earlier ones that are not applied yet, within one SQLite transaction. Start
     it with :meth:`begin_on_top`, and end it with :meth:`keep` or :meth:`undo`.
@@ -82,7 +82,7 @@ class SpeculativeConnection:
         return self._connection.in_transaction
 
     def begin(self, state: Mapping[str, int]) -> Base:
-        """Begin a trial transaction on the newest committed state, and return that state as the transaction's base.
+        """Begin a dry run on the newest committed state, and return that state as the transaction's base.
 
         ``state`` holds the transaction's non-default pragmas, such as ``foreign_keys``. Raises NodeFault, with
         ``retry`` set if the write lock was not available.
@@ -108,7 +108,7 @@ class SpeculativeConnection:
             raise NodeFault(f"cannot begin a dry run: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
-        """Begin the trial of another transaction, in a savepoint that sees the earlier trials' uncommitted changes.
+        """Begin another transaction's dry run, in a savepoint that sees the earlier dry runs' uncommitted changes.
 
         ``state`` holds the pragmas to set. ``foreign_keys`` is ignored, since it cannot change within a transaction.
         """
@@ -129,7 +129,7 @@ class SpeculativeConnection:
         self._reached = ReachedTables(self._connection) if compares else None
 
     def seen(self) -> SeenChanges | None:
-        """Return a hash of the rows that the trial changed, which each node checks when it applies the transaction.
+        """Return a hash of the rows that the dry run changed, which each node checks when it applies the transaction.
 
         Return None if there is nothing to compare, as when the cluster's protocol is too old.
         Raises apsw.InterruptError.
@@ -144,7 +144,7 @@ class SpeculativeConnection:
         self._records = self._disturbed = False
 
     def keep(self) -> None:
-        """End the current transaction's trial without committing, and leave its changes visible to later trials."""
+        """End the current dry run without committing, and leave its changes visible to later dry runs."""
         self._locking = None
         self._record_no_more()
         if self._on_top:
@@ -152,7 +152,7 @@ class SpeculativeConnection:
             self._on_top = False
 
     def undo(self) -> None:
-        """Roll back the current trial. Changes left by :meth:`keep` are preserved if possible. Never raises."""
+        """Roll back the current dry run. Changes left by :meth:`keep` are preserved if possible. Never raises."""
         if self._on_top and self._connection.in_transaction and not self._changed_schema:
             with suppress(apsw.Error):
                 self._connection.execute(f"ROLLBACK TO {_ON_TOP}")
@@ -168,7 +168,8 @@ class SpeculativeConnection:
         try:
             return self._execute(statement)
         finally:
-            # A name that is registered only on this connection would pass every later trial, and then fail at apply.
+            # A name that is registered only on this connection would pass every later dry run, and then fail at
+            # apply.
             if registrations(self._connection) != before:
                 self.close()
                 self.open()
@@ -240,7 +241,7 @@ class SpeculativeConnection:
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """Roll back all trials, free their WAL space, and discard statistics from their ANALYZE. Never fails."""
+        """Roll back all dry runs, free their WAL space, and discard statistics from their ANALYZE. Never fails."""
         try:
             self._rollback()
         except BaseException as error:
@@ -249,7 +250,7 @@ class SpeculativeConnection:
             raise
 
     def recover(self, interruption: BaseException) -> None:
-        """Roll back all trials, and replace the connection, which may have been left with hooks or cursors."""
+        """Roll back all dry runs, and replace the connection, which may have been left with hooks or cursors."""
         clear_frames(interruption)
         interrupted = self._connection
         interrupted.set_update_hook(None)
@@ -280,7 +281,7 @@ class SpeculativeConnection:
             self._changed_schema = False
 
     def _trim_wal(self) -> None:
-        """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rolled-back trial."""
+        """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rolled-back dry run."""
         connection = self._connection
         before = connection.pragma("data_version")
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
