@@ -54,7 +54,7 @@ def _postgresql(sql: str) -> bool:
     return connection.vendor == "postgresql" and bool(connection.connection.execute(sql))
 
 
-# ---- rows and the turn
+# ---- rows and the write lock
 
 
 def one_row(_: int) -> Steps:

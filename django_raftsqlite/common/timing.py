@@ -11,7 +11,7 @@ UNWANTED_LOCK_EXPIRY_SECONDS = 60.0
 MAX_STEP_SECONDS = 0.25
 """The most by which the lock manager's clock advances at once. So no lock expires while the leader itself stalls."""
 GRACE_SECONDS = 1.0
-"""The time that a transaction's process gets to yield, after which the turn is revoked."""
+"""The time that a transaction's process gets to yield, after which the write lock is revoked."""
 LOCKING_GRACE_SECONDS = 3.5
 """The time that a transaction with unreported row locks gets to yield the write lock."""
 

@@ -1,4 +1,4 @@
-"""Yielding: how a transaction ends its turn before its COMMIT, and keeps the ids of its new rows."""
+"""Yielding: how a transaction ends the write lock before its COMMIT, and keeps the ids of its new rows."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from .waiting.local_reads import LocalReads
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
 UNSEEN_SECONDS = 0.1
-"""The longest time for which a transaction reads locally, and so does not learn whether it still has the turn."""
+"""The longest time for which a transaction reads locally, and so does not learn whether it still has the lock."""
 WORK_UNIT = 100
 """The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
 JOB_WORK = 1000
@@ -46,22 +46,22 @@ _STATEMENT_WORK = 10
 
 
 class CooperativeTransaction(Transaction):
-    """A transaction that yields (releases its turn to write) when the host asks, or to wait for a row lock.
+    """A transaction that yields (releases its write lock) when the host asks, or to wait for a row lock.
 
     The host asks when the transaction has been idle while other writers wait, and before the host exits. A
     concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``. A transaction that takes
     locks is also asked after a longer pause if nobody waits.
 
-    The next statement revalidates the transaction, which must then return the same ids for its new rows. So a turn
-    ends with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten to
-    name their ids.
+    The next statement revalidates the transaction, which must then return the same ids for its new rows. So the write
+    lock ends with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten
+    to name their ids.
 
     If other transactions have row locks, each statement's access set is compared with them. If the policy
     ``locks_rows``, the transaction reports its own locks before it yields, so that other writers wait for them.
 
-    The transaction keeps its turn for as long as the host allows if it has changed the schema, cannot be repeated or
-    has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an exclusive mode
-    waits for all row locks before it begins.
+    The transaction keeps the write lock for as long as the host allows if it has changed the schema, cannot be
+    repeated or has ids that cannot be reserved, or if ``must_stay()`` is true. A ``patient`` transaction in an
+    exclusive mode waits for all row locks before it begins.
 
     :meth:`yield_lock` runs in a thread of the node's watcher. All methods run under the Connection's lock.
     """
@@ -107,8 +107,8 @@ class CooperativeTransaction(Transaction):
         watcher.watch(self._id, self._yield_if_idle, at_once=self._yields_soon)
         return super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows)
 
-    def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
-        begin = partial(super()._request_turn, timeout, nowait=nowait)
+    def _request_write_lock(self, timeout: float, *, nowait: bool = False) -> WriteSession:
+        begin = partial(super()._request_write_lock, timeout, nowait=nowait)
         if self._has_lock_manager():
             session, self._old_jobs = begin(), []
         else:
@@ -229,7 +229,7 @@ class CooperativeTransaction(Transaction):
         keeps_rows = (self.policy.locks_rows or self._latest == "COMMIT") and not self._old_jobs
         with suppress(LeaseLost, HostLost):
             session.yield_lock()
-            self._end_turn(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
+            self._end_write_lock(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
         session.rollback()
         self._locks.end_lease()
         self._locks.drop_unreported()
@@ -249,7 +249,7 @@ class CooperativeTransaction(Transaction):
         return result
 
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
-        if self.session is None or self.state is not State.HAS_TURN:
+        if self.session is None or self.state is not State.HAS_WRITE_LOCK:
             return None
         # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
         unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
@@ -279,13 +279,13 @@ class CooperativeTransaction(Transaction):
                 self._mutex.release()
 
     def yield_lock(self, at_least: Urgency = Urgency.NONE) -> None:
-        """Release the turn if the host wants that.
+        """Release the write lock if the host wants that.
 
         Errors are suppressed here. If one has harmed the transaction, the revalidation at the next statement fails.
         """
         with self._mutex:
             session = self.session
-            if session is not None and self.state is State.HAS_TURN:
+            if session is not None and self.state is State.HAS_WRITE_LOCK:
                 with suppress(Error, LeaseLost, apsw.Error):
                     self.deadline.restart()
                     self._yield_lock(session, max(session.yield_lock(), at_least))
@@ -297,7 +297,7 @@ class CooperativeTransaction(Transaction):
         if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
             pins = self._pins(session, locked=self.policy.locks_rows)
             if pins.complete or urgency is Urgency.NOW:
-                self._end_turn(session, pins, keeps_rows=self.policy.locks_rows and self._has_lock_manager())
+                self._end_write_lock(session, pins, keeps_rows=self.policy.locks_rows and self._has_lock_manager())
                 return
             why = "the ids of its rows cannot be reserved"
         self._stays_because = why
@@ -320,8 +320,8 @@ class CooperativeTransaction(Transaction):
         # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
         return self.new_rows.pins(locked=locked) if session.base == self._script_base else Pins()
 
-    def _end_turn(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
-        """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the turn."""
+    def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
+        """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the write lock."""
         self._ended_session = session
         if self._yields_soon:
             self._timeouts = self._timeouts._replace(pause=min(2 * self._timeouts.pause, MAX_PAUSE_SECONDS))

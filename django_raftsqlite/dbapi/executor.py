@@ -47,7 +47,7 @@ from .read_committed import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
 from .transaction import Transaction
 from .types import adapt_all
-from .waiting.deadline import Deadline, Limits, wait_for_turn
+from .waiting.deadline import Deadline, Limits, wait_for_write_lock
 from .waiting.modes import POLICIES, Mode
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
@@ -234,10 +234,10 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
-        needs_turn = classified.for_update or transaction.policy.reads_take_turn
-        if (needs_turn or transaction.has_write_set) and transaction.runs_side_by_side:
+        needs_write_lock = classified.for_update or transaction.policy.reads_take_lock
+        if (needs_write_lock or transaction.has_write_set) and transaction.runs_side_by_side:
             return self._read_side_by_side(transaction, sql, parameters, classified)
-        if transaction.session is not None or needs_turn:
+        if transaction.session is not None or needs_write_lock:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.policy.locks_rows:
             transaction.lock()
@@ -246,7 +246,7 @@ class Executor:
                 empty = self._lock_unless_empty(transaction, sql, parameters, classified)
                 if empty is not None:
                     return empty
-        elif needs_turn:
+        elif needs_write_lock:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
             return self._read_in_session(transaction, sql, parameters, classified)
@@ -295,7 +295,7 @@ class Executor:
         assert isinstance(transaction, ReadCommittedTransaction)
         reader, transaction.has_read = self._readers.current(), True
         is_plain = classified.keyword == "SELECT" and not (
-            classified.for_update or transaction.policy.reads_take_turn
+            classified.for_update or transaction.policy.reads_take_lock
         )
         if is_plain and not reader.private and transaction.is_unaffected(sql):
             return self._select(self._readers.current(), sql, parameters, classified)
@@ -334,8 +334,8 @@ class Executor:
 
         A worker that polls an empty queue must cost the cluster nothing, and must not conflict with another worker
         that took the same row. So the SELECT first runs outside the transaction, on this node's newest state. If it
-        finds rows, it runs again once the transaction has the turn. If the wait for the turn times out, the rows
-        count as locked, and the result is empty.
+        finds rows, it runs again once the transaction has the write lock. If the wait for the write lock times out,
+        the rows count as locked, and the result is empty.
         """
         self._freshen()
         reader, counts = self._readers.idle(), self._counts(classified, writes=False)
@@ -396,7 +396,7 @@ class Executor:
         pragmas, changes = dict(self._pragmas), self.counting.changes
         self._end_deferral()
         deadline = self._new_deadline()
-        until = deadline.for_turn()
+        until = deadline.for_write_lock()
         near_locks = False
         while True:
             schema = self._readers.schema()
@@ -431,7 +431,8 @@ class Executor:
         """Replace `raftsqlite_time()` by the present log time, since a dry run has no log entry yet."""
         if "raftsqlite_time" not in classified.functions:
             return sql
-        now = f"({wait_for_turn(lambda _: self._node.log_time(writes=True), deadline.limits, deadline.for_turn())})"
+        until = deadline.for_write_lock()
+        now = f"({wait_for_write_lock(lambda _: self._node.log_time(writes=True), deadline.limits, until)})"
         for call in reversed(list(_LOG_TIME.finditer(masked(sql)))):
             sql = sql[: call.start()] + now + sql[call.end() :]
         return sql
@@ -469,7 +470,9 @@ class Executor:
         )
         began = monotonic()
         try:
-            result = wait_for_turn(lambda seconds: submit(timeout=seconds), deadline.limits, deadline.for_turn())
+            result = wait_for_write_lock(
+                lambda seconds: submit(timeout=seconds), deadline.limits, deadline.for_write_lock()
+            )
         except StatementError as error:
             self.counting.changes = 0
             self._warn_if_long(sql, began)
@@ -546,7 +549,7 @@ class Executor:
     def _local(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         transaction = self.transaction
         if transaction is not None and classified.private and classified.keyword not in {"ATTACH", "DETACH"}:
-            if transaction.policy.reads_take_turn:
+            if transaction.policy.reads_take_lock:
                 transaction.write(self._pragmas, reason=sql)
             if transaction.is_writing or transaction.in_savepoint:
                 raise NotSupportedError(

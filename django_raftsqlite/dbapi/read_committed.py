@@ -45,7 +45,7 @@ from .locking.upgrade import JOB_SECONDS
 from .locking.write_set import Write, WriteSet
 from .pinning import has_automatic_ids
 from .transaction import not_in_time, savepoint_statement
-from .waiting.deadline import wait_for_turn
+from .waiting.deadline import wait_for_write_lock
 from .waiting.warning import caller
 
 _NO_ROWS = AccessSet(doubt="it has changed more than rows")
@@ -289,7 +289,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
     def _borrowed_view(self, *, barrier: bool = True) -> Iterator[View]:
         """Lend a view of the newest state with the write set."""
         self._report_locks()
-        wait_for_turn(lambda _: self._freshen(barrier=barrier), self.deadline.limits, self.deadline.for_turn())
+        wait_for_write_lock(
+            lambda _: self._freshen(barrier=barrier), self.deadline.limits, self.deadline.for_write_lock()
+        )
         try:
             view = self._view = self._node.views.borrow(self, self._content, self._pragmas)
             if view.content is not self._content:
@@ -364,7 +366,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             if self._work >= JOB_WORK:
                 self._timeouts = self._timeouts._replace(pause=MAX_PAUSE_SECONDS)
             began = monotonic()
-            session = self.session = self._begin(self.deadline.for_turn())
+            session = self.session = self._begin(self.deadline.for_write_lock())
             self._waited += monotonic() - began
         elif self._is_replayed and not all_rows:
             return session
@@ -615,7 +617,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
             access=locks.access(parents),
             preconditions=writes.preconditions(locks.name),
         )
-        wait_for_turn(lambda seconds: send(timeout=seconds), self.deadline.limits, self.deadline.for_turn())
+        wait_for_write_lock(
+            lambda seconds: send(timeout=seconds), self.deadline.limits, self.deadline.for_write_lock()
+        )
 
     def _leave(self, *, undo: bool) -> None:
         with self._mutex:

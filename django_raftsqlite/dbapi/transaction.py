@@ -3,7 +3,7 @@
 These are the values of :class:`State`::
 
                  a read                  a write, or a locking read
-    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_TURN ◄─────────────┐
+    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄─────────────┐
                 │                                            ▲  │ │                │ revalidate
                 └────────────────────────────────────────────┘  │ └► YIELDED ┤
                   a write, a locking read, or any statement     │    (idle)        │
@@ -13,7 +13,7 @@ These are the values of :class:`State`::
     any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
 
 A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY unless it
-has the turn.
+has the write lock.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from .locking.owner import RowLocked
 from .pinning import NewRows
 from .reading import Reader, Readers, moment
 from .script import Read, Script, Step
-from .waiting.deadline import Deadline, is_outage, wait_for_turn
+from .waiting.deadline import Deadline, is_outage, wait_for_write_lock
 from .waiting.modes import POLICIES, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
@@ -62,10 +62,10 @@ class State(Enum):
     """The transaction has neither a snapshot nor a write session."""
     SNAPSHOT = auto()
     """The transaction reads from a snapshot of this node's file."""
-    HAS_TURN = auto()
-    """The transaction runs in the dry run. If the host has revoked the turn, the next statement finds that out."""
+    HAS_WRITE_LOCK = auto()
+    """The transaction runs in the dry run. If the host has revoked the lock, the next statement finds that out."""
     YIELDED = auto()
-    """The transaction has ended its turn, and its next statement revalidates it."""
+    """The transaction has ended the write lock, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
     """A statement or COMMIT has met a row lock, and runs again when the row is free."""
     LOST = auto()
@@ -120,7 +120,7 @@ class Transaction(ABC):
         self.deadline = deadline
         self._timeout = deadline.limits.cluster
         self._readers = readers
-        self._mutex = readers.lock  # which keeps the watcher's thread from ending the turn
+        self._mutex = readers.lock  # which keeps the watcher's thread from ending the write lock
         self._implicit = implicit
         self._timeouts = LockTimeouts(wanted=self._timeout) if timeouts is None else timeouts
         self._seed = secrets.randbits(63)
@@ -136,27 +136,27 @@ class Transaction(ABC):
         self.committed = False
         self.has_read = False  # without a snapshot, as at read committed
         self._waited = 0.0  # the seconds spent in waits for other writers, and in revalidates
-        self._queued: float | None = None  # when the present wait for the turn began
+        self._queued: float | None = None  # when the present wait for the write lock began
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.defines = self._depends_on_schema_change = False
         self.defer_foreign_keys = False
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
-        self._ended_session: WriteSession | None = None  # the session whose turn ended by yielding
+        self._ended_session: WriteSession | None = None  # the session whose write lock ended by yielding
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
         self._reason = self._latest = self._caller = ""
         self._notable: tuple[str, str] | None = None  # the SQL and the caller that a warning would name
         self._slowest = _NOTABLE_SECONDS
-        self._stays_because = ""  # why the transaction last kept its turn against its policy
+        self._stays_because = ""  # why the transaction last kept the write lock against its policy
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
         self._waits_for_row = False
         self.seen: Base | None = None
         self.new_rows = NewRows()
         self._savepoints: list[Savepoint] = []
-        if self.policy.reads_take_turn:
+        if self.policy.reads_take_lock:
             self._timeouts = self._idling_longer()
 
     @property
@@ -169,7 +169,7 @@ class Transaction(ABC):
         if self._waits_for_row:
             return State.WAITS_FOR_ROW
         if self.session is not None:
-            return State.YIELDED if self.session is self._ended_session else State.HAS_TURN
+            return State.YIELDED if self.session is self._ended_session else State.HAS_WRITE_LOCK
         return State.EMPTY if self.reader is None else State.SNAPSHOT
 
     @property
@@ -232,7 +232,7 @@ class Transaction(ABC):
     def keep_turn(self) -> None:
         """Take the write lease at the next statement, and keep it until the end, however long that takes."""
         with self._mutex:
-            self._follow(self.policy.keeping_turn(has_begun=self.is_writing), LockTimeouts(idle=inf))
+            self._follow(self.policy.keeping_write_lock(has_begun=self.is_writing), LockTimeouts(idle=inf))
 
     def lock(self) -> None:
         """Let the transaction keep the write lease while idle, instead of yielding to waiting writers.
@@ -328,8 +328,8 @@ class Transaction(ABC):
     ) -> None:
         """Take the write lease and begin a write session, if all earlier reads still give the same results.
 
-        ``unless_empty`` is a SELECT. If that SELECT returns no rows once the turn comes, the lease is released at
-        once, and the transaction stays unchanged, without a session.
+        ``unless_empty`` is a SELECT. If that SELECT returns no rows once the write lock comes, the lease is released
+        at once, and the transaction stays unchanged, without a session.
 
         If this raises TransactionConflict or Ended, the transaction was rolled back. After LeaseTimeout or
         Unavailable, the transaction continues unchanged.
@@ -339,7 +339,7 @@ class Transaction(ABC):
         self._readers.drain()
         self._pragmas, self._reason, self._latest = dict(pragmas), reason, reason
         self._caller = caller()
-        deadline = self.deadline.for_turn()
+        deadline = self.deadline.for_write_lock()
         if unless_empty is None:
             session = self._begin_at_once() if nowait else self._begin(deadline)
         else:
@@ -370,23 +370,23 @@ class Transaction(ABC):
     def _begin(self, deadline: float) -> WriteSession:
         self._queued = monotonic()
         try:
-            return wait_for_turn(self._request_turn, self.deadline.limits, deadline)
+            return wait_for_write_lock(self._request_write_lock, self.deadline.limits, deadline)
         finally:
             self._queued = None
 
     def _begin_at_once(self) -> WriteSession:
         """Begin a session for a SELECT with NOWAIT, which concerns only rows if the transaction locks rows."""
         if not self.policy.locks_rows:
-            return self._request_turn(self._timeout, nowait=True)
+            return self._request_write_lock(self._timeout, nowait=True)
         try:
-            return self._request_turn(self._timeout)
+            return self._request_write_lock(self._timeout)
         except (LeaseTimeout, Unavailable) as error:
             if is_outage(error):
                 raise
             why = str(error).removeprefix("database is locked: ")
             raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
 
-    def _request_turn(self, timeout: float, *, nowait: bool = False) -> WriteSession:
+    def _request_write_lock(self, timeout: float, *, nowait: bool = False) -> WriteSession:
         deadline, author = monotonic() + timeout, self._author()
         while True:
             try:
@@ -450,7 +450,7 @@ class Transaction(ABC):
                     self._waits_for_row = True
                     self._wait_for_row(session, cause)
                     self._waits_for_row = False
-                    deadline = self.deadline.for_turn()
+                    deadline = self.deadline.for_write_lock()
                 if isinstance(cause, Moved):
                     session.resume()
                 elif cause is not None:
@@ -467,7 +467,7 @@ class Transaction(ABC):
             except (Moved, LeaseLost, HostLost) as error:
                 cause = error
                 if isinstance(error, HostLost):  # not even a long job waits for a host without a limit
-                    deadline = min(deadline, monotonic() + self.deadline.limits.turn)
+                    deadline = min(deadline, monotonic() + self.deadline.limits.write_lock)
                 if monotonic() < deadline:
                     continue
                 session.rollback()
@@ -484,7 +484,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        """End the turn, and wait until the statement that met a row lock should run again."""
+        """End the write lock, and wait until the statement that met a row lock should run again."""
 
     @abstractmethod
     def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
@@ -510,7 +510,7 @@ class Transaction(ABC):
         on_interruption(self.session.rollback)
         session, self.session, began = self.session, None, monotonic()
         try:
-            self.session = self._run_again(session, self.deadline.for_turn(), cause)
+            self.session = self._run_again(session, self.deadline.for_write_lock(), cause)
             self._waited += monotonic() - began
         except BaseException as error:
             self._lose(error)
@@ -726,9 +726,9 @@ class Transaction(ABC):
 
         The statement may or may not have run and been recorded. COMMIT could then send other writes than were seen.
         """
-        had_turn = self.is_writing or self._ended_session or self.seen
+        had_write_lock = self.is_writing or self._ended_session or self.seen
         may_lack_base = self.reader is not None and (self.base is None or self._snapshot_lost is not None)
-        if not self.over and (had_turn or may_lack_base or self.lost is not None):
+        if not self.over and (had_write_lock or may_lack_base or self.lost is not None):
             self._lose(interruption if self.lost is None else self.lost)
 
     def _lose(self, error: BaseException) -> None:

@@ -208,7 +208,7 @@ class NodeConfig:
 
 
 class Yields(IntEnum):
-    """When a transaction gives up its turn to waiting writers, if it can continue afterwards."""
+    """When a transaction gives up the write lock to waiting writers, if it can continue afterwards."""
 
     NEVER = 0
     LATE = 1
@@ -401,7 +401,7 @@ class WriteSession(_Session, Protocol):
 
 
 class Watcher(Protocol):
-    """An object that notifies this process's idle transactions when they should give up their turn."""
+    """An object that notifies this process's idle transactions when they should give up the write lock."""
 
     id: str
 
@@ -693,7 +693,7 @@ class Backend(Protocol):
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> Sequence[Any]: ...
 
     def next_to_yield(self, watcher: str, *, timeout: float) -> str:
-        """Wait until one of a watcher's transactions should give up the turn, and return its id.
+        """Wait until one of a watcher's transactions should give up the write lock, and return its id.
 
         A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's
         :class:`Watcher`. Return an empty string when the timeout expires.

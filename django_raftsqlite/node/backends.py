@@ -185,7 +185,7 @@ class Backends:
         """
         self.flush_notes()
         if isinstance(host := self._backend, HostedNode):
-            host.end_turns()
+            host.end_write_locks()
         self.closed = True
         with self._mutex:
             backend, self._backend = self._backend, None

@@ -30,7 +30,7 @@ from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import RequestRefused
 from .cluster.leader_client import LeaderClient, PendingItem
-from .cluster.lease import Behind, LeaseQueue, Turn, TurnDenied, take_turn
+from .cluster.lease import Behind, LeaseQueue, WriteLock, WriteLockDenied, take_write_lock
 from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
@@ -63,7 +63,7 @@ APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, be
 ANSWER_GRACE_SECONDS = 0.5  # the leader refuses at the deadline, and the refusal needs a moment to arrive
 ABORT_GRACE_SECONDS = 5.0  # the extra wait for a request that the cluster is about to abort
 RAISE_GRACE_SECONDS = 2.0  # how long a node's first writes wait for the newest protocol
-LAST_TURN_SECONDS = 0.1  # how long a transaction may keep its turn when the host is about to exit
+LAST_WRITE_LOCK_SECONDS = 0.1  # how long a transaction may keep the write lock when the host is about to exit
 LAST_COMMIT_SECONDS = 1.0  # how long that host waits for COMMITs, which others could pass if they were resent
 INTERRUPTED_COMMIT_SECONDS = 0.5  # how long an interruption waits for a COMMIT, on which others may have built
 STUCK_READ_SECONDS = 1.0  # how long a current read on a stuck node waits to learn that no member is ahead
@@ -299,63 +299,68 @@ class Calls:
         timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> LocalSession:
-        turn = Turn(f"process {os.getpid()}", reason, nowait=nowait, timeouts=timeouts, author=author)
-        return self.begin_turn(turn, pragmas, timeout=timeout)
+        write_lock = WriteLock(f"process {os.getpid()}", reason, nowait=nowait, timeouts=timeouts, author=author)
+        return self.begin_turn(write_lock, pragmas, timeout=timeout)
 
-    def begin_turn(self, turn: Turn, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """Wait until ``turn`` holds the write lease, and return a session that runs the transaction in the dry run.
+    def begin_turn(self, write_lock: WriteLock, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
+        """Wait until ``write_lock`` holds the write lease, and return a session that runs the transaction in the dry run.
 
-        The transaction may belong to this process or to an attached one. ``turn`` must not have been queued yet.
+        The transaction may belong to this process or to an attached one. ``write_lock`` must not have been queued
+        yet.
         """
-        turn.who = f"node {self.config.address}, {turn.who}"
+        write_lock.who = f"node {self.config.address}, {write_lock.who}"
         left = self._serving.countdown(timeout)
         began = monotonic()
-        on_interruption(partial(self.abandon, turn, ROLLED_BACK))
+        on_interruption(partial(self.abandon, write_lock, ROLLED_BACK))
         try:
-            self._transactions.begin(turn)
+            self._transactions.begin(write_lock)
             self._serving.require_leader(NOT_GRANTED, timeout)
-            granted = take_turn(self._lease_queue, turn, self._applied, left)
+            granted = take_write_lock(self._lease_queue, write_lock, self._applied, left)
             self._measures.figures.waited(monotonic() - began)
             if granted is None:
-                raise self._not_granted(turn)
-            if isinstance(granted, TurnDenied):
+                raise self._not_granted(write_lock)
+            if isinstance(granted, WriteLockDenied):
                 raise self._refused(granted)
-            turn.meets_locks = self._leader_client.row_locks.has_locks
+            write_lock.meets_locks = self._leader_client.row_locks.has_locks
             return LocalSession(
-                self._arbiter, self._lease_queue, turn, pragmas, calls=self, transactions=self._transactions
+                self._arbiter, self._lease_queue, write_lock, pragmas, calls=self, transactions=self._transactions
             )
         except Behind:
-            self.abandon(turn, ROLLED_BACK)
+            self.abandon(write_lock, ROLLED_BACK)
             raise self._unavailable(f"this node has not applied the newest writes within {timeout:g} s") from None
         except BaseException:
-            self.abandon(turn, ROLLED_BACK)
+            self.abandon(write_lock, ROLLED_BACK)
             raise
 
-    def abandon(self, turn: Turn, how: str) -> None:
-        """End a turn, whether it is queued, held or already over. ``how`` is its outcome, in words."""
-        self._arbiter.leave(turn)
-        self._lease_queue.leave(turn)
-        self._transactions.over(turn, how)
+    def abandon(self, write_lock: WriteLock, how: str) -> None:
+        """End the write lock, whether it is queued, held or already over. ``how`` is its outcome, in words."""
+        self._arbiter.leave(write_lock)
+        self._lease_queue.leave(write_lock)
+        self._transactions.over(write_lock, how)
 
     def next_to_yield(self, watcher: str, *, timeout: float) -> str:
         return self._lease_queue.next_to_yield(watcher, timeout)
 
-    def end_turns(self) -> None:
+    def end_write_locks(self) -> None:
         """Let attached processes' transactions finish or yield, because this process is about to exit."""
-        self._lease_queue.close_after(LAST_TURN_SECONDS)
+        self._lease_queue.close_after(LAST_WRITE_LOCK_SECONDS)
         holder, began = self._lease_queue.holder, monotonic()
-        for turn in self._transactions.open_turns():
-            if (turn is holder or turn.committing) and turn.author.watcher and turn.author.process != os.getpid():
-                deadline = began + (self.config.timeout if turn is holder else LAST_COMMIT_SECONDS)
-                while turn in self._transactions.open_turns() and monotonic() < deadline:
+        for write_lock in self._transactions.open_write_locks():
+            if (
+                (write_lock is holder or write_lock.committing)
+                and write_lock.author.watcher
+                and write_lock.author.process != os.getpid()
+            ):
+                deadline = began + (self.config.timeout if write_lock is holder else LAST_COMMIT_SECONDS)
+                while write_lock in self._transactions.open_write_locks() and monotonic() < deadline:
                     time.sleep(RETRY_SECONDS)
 
     def left_for_writer(self) -> Callable[[], float]:
         """Start the timeout for a session's wait for the dry run. Return a function that gives the remaining seconds."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
-    def _not_granted(self, turn: Turn) -> Error:
-        holder = self._lease_queue.leave(turn)
+    def _not_granted(self, write_lock: WriteLock) -> Error:
+        holder = self._lease_queue.leave(write_lock)
         view = self.view
         reachable = view.leader == self.config.address or view.leader in view.connected
         if holder is None or not reachable:
@@ -665,7 +670,7 @@ class Calls:
             self._opening.add(opening.origin)
         self._leader_client.open_origin(opening)
 
-    def _refused(self, refused: RequestRefused | TurnDenied) -> Error | LeaseLost:
+    def _refused(self, refused: RequestRefused | WriteLockDenied) -> Error | LeaseLost:
         return of_refusal(refused, self.view, self.config.address, self._busy.anywhere())
 
     def _unavailable(self, what: str) -> Unavailable:

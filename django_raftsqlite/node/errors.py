@@ -20,7 +20,7 @@ from ..sqlite.errors import StatementError
 from .api import Conflict, Ended, LeaseLost, NeedsDryRun
 from .cluster.health import RequestRefused
 from .cluster.leader import waits_for_copies
-from .cluster.lease import TurnDenied
+from .cluster.lease import WriteLockDenied
 from .integrity.suspect import unavailable as suspect
 
 
@@ -61,7 +61,7 @@ def raise_unless_done(outcome: Outcome) -> None:
 
 
 def of_refusal(
-    refused: RequestRefused | TurnDenied, view: RaftView, address: str, busy: object = None
+    refused: RequestRefused | WriteLockDenied, view: RaftView, address: str, busy: object = None
 ) -> Error | LeaseLost:
     """Return the error for a request that the leader or this node refused, and that is certainly not in the log."""
     if refused.reason in _OF_THIS_NODE:

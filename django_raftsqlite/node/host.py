@@ -39,7 +39,7 @@ from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import Health
 from .cluster.leader_client import LeaderClient, PendingItem
-from .cluster.lease import LeaseQueue, Turn
+from .cluster.lease import LeaseQueue, WriteLock
 from .cluster.member_changes import MemberChangeSender
 from .cluster.member_lookup import MemberLookup
 from .cluster.member_reports import MemberReports
@@ -514,8 +514,8 @@ class HostedNode(Calls):
         """Return whether a request, abort, snapshot or transaction is in progress, so that ticks must be frequent."""
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
-        has_turns = lease_queue.holder is not None or lease_queue.wanted
-        return waits or self._upkeep.waits or has_turns
+        has_writers = lease_queue.holder is not None or lease_queue.wanted
+        return waits or self._upkeep.waits or has_writers
 
     def _tick(self) -> None:
         tick = Tick(self._driver.view, self._member_reports.recent())
@@ -535,14 +535,14 @@ class HostedNode(Calls):
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
     def _tick_lease(self, tick: Tick) -> None:
-        """Revoke a turn that keeps others waiting for too long, and renew or release the write lease."""
+        """Revoke the write lock that keeps others waiting for too long, and renew or release the write lease."""
         now = monotonic()
         overtime = self._arbiter.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder
         if overtime is not None and holder is not None:
             self._lease_queue.revoke(holder, overtime)  # only this node waits for the statement to end
         if self._lease_queue.wanted:
-            self._revoke_idle_turn(now)
+            self._revoke_idle_write_lock(now)
         if self._lease_queue.holder is not None:
             self._leader_client.touch()
         elif tick.view.role != "leader" and now - self._lease_queue.finished > KEEP_UNUSED_LEASE_SECONDS:
@@ -577,12 +577,17 @@ class HostedNode(Calls):
             self._member_reports.announce()
             self._update_successors()
 
-    def _revoke_idle_turn(self, now: float) -> None:
-        """Revoke the turn of an idle transaction that fails to yield, as when its process is frozen."""
-        turn = self._lease_queue.holder
-        if turn is not None and self._arbiter.is_idle(turn) and self._lease_queue.is_overdue(turn, now):
+    def _revoke_idle_write_lock(self, now: float) -> None:
+        """Revoke the write lock of an idle transaction that fails to yield, as when its process is frozen."""
+        write_lock = self._lease_queue.holder
+        if (
+            write_lock is not None
+            and self._arbiter.is_idle(write_lock)
+            and self._lease_queue.is_overdue(write_lock, now)
+        ):
             self._lease_queue.revoke(
-                turn, f"it was idle for {now - turn.timer.used:.1f} s while others waited for the write lease"
+                write_lock,
+                f"it was idle for {now - write_lock.timer.used:.1f} s while others waited for the write lease",
             )
 
     # The apply thread ---------------------------------------------------------------------------------------
@@ -674,8 +679,8 @@ class HostedNode(Calls):
     def defer_lease(self, claim: bytes, index: int) -> None:
         self._driver.call(self._leader_client.defer, claim, index)
 
-    def interrupt(self, turn: Turn) -> None:
-        self._arbiter.interrupt(turn)
+    def interrupt(self, write_lock: WriteLock) -> None:
+        self._arbiter.interrupt(write_lock)
 
     def fail(self, reason: str, *, log_full: bool = False, reopens: bool = False) -> None:
         if self.failed is None:

@@ -40,7 +40,7 @@ from .start.clock_file import host_time
 from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
-from .watcher import TurnWatcher
+from .watcher import WriteLockWatcher
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
 FOLLOW_INTERVAL_MS = 250
@@ -59,7 +59,7 @@ class ProcessNode:
         self.config = config
         self._backends = Backends(config) if backends is None else backends
         self.request_sender = RequestSender(config, self._backends)
-        self.watcher = TurnWatcher(self._backends)
+        self.watcher = WriteLockWatcher(self._backends)
         self.views = self._backends.views
         self.renewals = Renewals(self._renew_row_locks)
         self._ordered: ProcessNode | None = None

@@ -22,7 +22,7 @@ DELAY_SECONDS = 0.1
 """The age at which a transaction that is not concurrent is worth a poll."""
 
 
-class TurnWatcher:
+class WriteLockWatcher:
     """A thread that long-polls the host to learn which of this process's transactions should yield.
 
     Each such transaction's callback runs in a new thread. A transaction passes this object's ``id`` to the host when
@@ -47,7 +47,7 @@ class TurnWatcher:
                 try:
                     start_thread(thread)
                     self._thread = thread
-                except RuntimeError as error:  # no thread is available, so the host would revoke the turn instead
+                except RuntimeError as error:  # no thread is available, so the host would revoke the lock instead
                     raise_if_interruption(error)
             self._watched[transaction] = yield_lock, -inf if at_once else monotonic() + DELAY_SECONDS
             if at_once:
@@ -73,7 +73,7 @@ class TurnWatcher:
                     lambda backend, left: backend.next_to_yield(self.id, timeout=left),
                     monotonic() + POLL_SECONDS,
                 )
-            except OperationalError:  # without a host, no transaction has a turn
+            except OperationalError:  # without a host, no transaction has the write lock
                 time.sleep(RETRY_SECONDS)
                 continue
             if (watched := self._watched.get(transaction)) is not None:

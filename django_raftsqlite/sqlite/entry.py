@@ -167,7 +167,8 @@ class Result:
     rows: list[Row] = field(default_factory=list)
     rowcount: int = -1
     lastrowid: int | None = None
-    # Only a session sets these, and they are never stored. ``awaited`` means that other writers wait for its turn.
+    # Only a session sets these, and they are never stored. ``awaited`` means that other writers wait for the write
+    # lock.
     new_ids: NewIds | None = field(default=None, compare=False, repr=False)
     access_set: AccessSet | None = field(default=None, compare=False, repr=False)
     awaited: bool = field(default=False, compare=False, repr=False)

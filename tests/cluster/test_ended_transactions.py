@@ -149,9 +149,9 @@ def test_an_ended_transaction_that_had_lost_its_place_is_not_run_again(
     victim.execute("INSERT INTO t VALUES (5)")
     name = listed(trio.nodes[0])["id"]
     host = trio.host(0)
-    turn = host._lease_queue.holder
-    assert turn is not None
-    host._lease_queue.revoke(turn, "a test says so")
+    write_lock = host._lease_queue.holder
+    assert write_lock is not None
+    host._lease_queue.revoke(write_lock, "a test says so")
     host.end_transaction(name, "somebody", timeout=5)
     with pytest.raises(Ended):
         victim.commit()

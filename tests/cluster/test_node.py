@@ -34,7 +34,7 @@ from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSessio
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
 from django_raftsqlite.node.attach.client import AttachedSession
-from django_raftsqlite.node.cluster.lease import Turn
+from django_raftsqlite.node.cluster.lease import WriteLock
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity import suspect as suspicion
 from django_raftsqlite.node.process import ProcessNode
@@ -211,7 +211,7 @@ def test_a_long_statement_on_the_speculative_connection_does_not_hold_up_apply(t
     thread = threading.Thread(target=forever)
     thread.start()
     arbiter = trio.host(trio.nodes.index(victim))._arbiter
-    eventually(lambda: arbiter.turn is not None and arbiter.turn.timer.busy, "the long statement runs")
+    eventually(lambda: arbiter.write_lock is not None and arbiter.write_lock.timer.busy, "the long statement runs")
     past_the_lease(other, "INSERT INTO t VALUES (2, 'meanwhile')")
     thread.join(20)
     assert len(raised) == 1
@@ -570,7 +570,7 @@ def test_a_node_at_rest_looks_around_soon_once_somebody_waits(
 
         def wait_and_look() -> None:
             node._schedule_tick(host.IDLE_TICK_SECONDS)
-            node._lease_queue.take(Turn("a test", "SELECT 1"))
+            node._lease_queue.take(WriteLock("a test", "SELECT 1"))
             node.on_events()
             assert node._timer is not None
             found.set_result((node._idle, node._timer.when() - node._driver.loop.time()))

@@ -163,7 +163,7 @@ def test_a_transaction_that_was_open_is_a_conflict_even_where_all_looks_the_same
         node_2 = trio.nodes[trio.leader()]
         thread = threading.Thread(target=node_2.restore, args=(prepared,), kwargs={"timeout": 20})
         thread.start()
-        # It takes the turn of whoever is idle, and COMMIT finds another lineage.
+        # It takes the write lock of whoever is idle, and COMMIT finds another lineage.
         eventually(lambda: not thread.is_alive(), "it is restored")
         with pytest.raises(TransactionConflict):
             reading.execute("COMMIT")

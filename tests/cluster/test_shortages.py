@@ -92,7 +92,7 @@ def test_a_burst_of_writers_leaves_the_host_some_descriptors_and_is_served_in_th
         burst = [pool.submit(write, guest, "INSERT INTO t VALUES (?)", n, timeout=60.0) for n in range(80)]
 
         def refusal():
-            slow.execute("DELETE FROM t WHERE 0")  # an idle transaction would lose its turn
+            slow.execute("DELETE FROM t WHERE 0")  # an idle transaction would lose the write lock
             try:
                 attach_node(config).close()
             except HostLost as error:

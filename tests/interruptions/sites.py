@@ -158,7 +158,10 @@ class Site:
         assert self.connection.get_autocommit(), "autocommit is off"
         backend = self.host.backend()
         if self.host.hosting:
-            until("no turn is left", lambda: not (backend._transactions.open_turns() or backend._lease_queue.holder))
+            until(
+                "no turn is left",
+                lambda: not (backend._transactions.open_write_locks() or backend._lease_queue.holder),
+            )
             until("no attempt is left", lambda: not len(backend._requests))
         else:
             until("no turn is left", lambda: not self.host.status()["transactions"])

@@ -48,7 +48,7 @@ def contend(processes: list[Worker], names: list[str], *, locked: bool) -> Count
 
 
 def test_a_locked_read_modify_write_never_fails(processes: list[Worker]) -> None:
-    """select_for_update() waits for its turn, and then has the newest value: nothing to retry."""
+    """select_for_update() waits for the write lock, and then has the newest value: nothing to retry."""
     outcomes = contend(processes, ["account 0"] * THREADS, locked=True)
     assert outcomes == {"ok": THREADS * ROUNDS}
     assert processes[0].call("balances", level="leader")["account 0"] == START + THREADS * ROUNDS

@@ -185,7 +185,7 @@ def lose_another_machine(site: Site) -> None:
 
 def restore(site: Site) -> None:
     """The writer pauses, since a restore is meant to discard what was written after the backup."""
-    with site.writer.turn:
+    with site.writer.write_lock:
         site.hosts.run("shop-manage raft backup --storage backups", on=FIRST)
         mistake = "from django.contrib.auth.models import Group; assert Group.objects.all().delete()[0]"
         site.hosts.run(f"shop-manage shell --command '{mistake}'", on=FIRST)
@@ -268,7 +268,7 @@ def test_three_hosts_go_through_the_tutorial_and_the_runbook_as_printed(site: Si
     wait_until("a worker has run the task", site.was_welcomed, DEADLINE, every=0.2)
     wait_until("there is a nightly backup", lambda: "took the nightly" in site.hosts.journals(), DEADLINE, every=0.5)
     assert site.type(list_backups).count("this database") == 1
-    with site.writer.turn:  # the restore would discard what is written after the backup
+    with site.writer.write_lock:  # the restore would discard what is written after the backup
         site.type(*blocks(TUTORIAL, "Undo a mistake"))
     site.check("the tutorial")
 

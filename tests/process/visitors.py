@@ -76,7 +76,7 @@ class Writer:
 
     def __init__(self, browser: Browser) -> None:
         self.acknowledged: list[str] = []
-        self.turn = threading.Lock()
+        self.write_lock = threading.Lock()
         """A lock that a test can hold to pause the writer."""
         self._browser = browser
         self._over = threading.Event()
@@ -89,7 +89,7 @@ class Writer:
 
     def _write(self) -> None:
         for number in itertools.count():
-            with self.turn:
+            with self.write_lock:
                 name = f"group{number}"
                 status, target = self._browser.ask("/admin/auth/group/add/", {"name": name})
                 if (status, target) == (302, "/admin/auth/group/"):

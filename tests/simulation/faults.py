@@ -36,7 +36,7 @@ TRIES = 50
 class Faults:
     """The injector that starts and ends the faults of a scenario.
 
-    The run is ``calm`` as long as nothing has happened that may cost a transaction its turn or its row locks.
+    The run is ``calm`` as long as nothing has happened that may cost a transaction the write lock or its row locks.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -177,7 +177,7 @@ class Faults:
         machine.replace_host()
 
     def _freeze(self, fault: Fault, machine: Machine) -> None:
-        """Pause an attached process, often until its turn is revoked or its row locks have expired."""
+        """Pause an attached process, often until the write lock is revoked or its row locks have expired."""
         for guest in machine.guests[:1]:
             guest.stalled_until = self._world.now + 6 * fault.amount
 

@@ -357,7 +357,7 @@ class Machine:
                 self.boot()
 
         def leave() -> None:
-            host.end_turns()
+            host.end_write_locks()
             host._driver.call(host._health.stop, "the process exits")
             self.world.sleep(0.001)
             deadline = self.world.now + STOP_TIMEOUT_SECONDS * (host.view.role == "leader")

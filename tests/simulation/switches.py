@@ -672,7 +672,7 @@ def ids_unreserved() -> list[Patch]:
 
 
 def hosts_exit_at_once() -> list[Patch]:
-    return [(Calls, "end_turns", lambda _calls: None)]
+    return [(Calls, "end_write_locks", lambda _calls: None)]
 
 
 def pending_commits_unawaited() -> list[Patch]:

@@ -104,10 +104,10 @@ def test_holders_that_return_again_and_again_do_not_starve_newcomers():
         assert not any(job.over for job in jobs)
 
 
-def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately():
+def test_single_statements_and_a_crowd_of_transactions_get_the_write_lock_alternately():
     with scripted() as cluster:
         results(cluster, *crowd(cluster, 3, alone(OTHER)))
-        hold(cluster, cluster.third, FIRST, 5.0)  # so that each write to the table needs a turn
+        hold(cluster, cluster.third, FIRST, 5.0)  # so that each write to the table needs the write lock
         slow = atomic(cluster, SECOND, 0.1, mode="DEFERRED")
         transactions = [cluster.begin(cluster.second, slow, shares=True) for _ in range(10)]
         cluster.let_pass(0.05)
@@ -116,7 +116,7 @@ def test_single_statements_and_a_crowd_of_transactions_get_the_turn_alternately(
         assert max(results(cluster, *transactions)) == [115]
 
 
-def test_a_writer_that_waits_longer_than_the_timeout_keeps_its_place_for_the_turn():
+def test_a_writer_that_waits_longer_than_the_timeout_keeps_its_place_for_the_write_lock():
     with scripted(timeout=1.0) as cluster:
         cluster.begin(cluster.second, atomic(cluster, OTHER, 1.5, mode="IMMEDIATE"))
         cluster.let_pass(0.1)

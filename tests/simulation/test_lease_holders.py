@@ -133,7 +133,7 @@ def test_a_follower_whose_grant_does_not_arrive_loses_the_lease_like_a_silent_on
         assert 0.5 < slowest_write_beside_a_congested_follower() < 1.0
 
 
-def test_a_follower_that_always_lags_a_little_still_gets_its_turn():
+def test_a_follower_that_always_lags_a_little_still_gets_the_write_lock():
     with scripted() as cluster:
         for other in (cluster.first, cluster.third):
             cluster.begin(

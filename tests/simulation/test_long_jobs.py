@@ -13,7 +13,7 @@ from django_raftsqlite.dbapi.locking.write_set import WriteSet
 from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
 
 from .scripted import scripted
-from .test_longest_waits import keep_the_turn
+from .test_longest_waits import keep_the_write_lock
 from .test_row_locks import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy
 
 RETURN_SECONDS = 0.2
@@ -89,9 +89,9 @@ def test_a_job_keeps_about_half_of_its_time_however_many_writers_wait():
         assert cluster.end(job(cluster, 500)).seconds < 0.6 + 2.2 * 500 * 0.01
 
 
-def test_a_job_outwaits_a_transaction_that_keeps_the_turn_and_one_that_holds_a_row():
+def test_a_job_outwaits_a_transaction_that_keeps_the_write_lock_and_one_that_holds_a_row():
     with with_slow_returns(timeout=1.0, apply_timeout=2.0) as cluster:
         hold(cluster, cluster.third, FIRST, 20.0)
         saving = job(cluster, 200, FIRST)
-        cluster.begin(cluster.first, keep_the_turn(cluster, 8.0))
+        cluster.begin(cluster.first, keep_the_write_lock(cluster, 8.0))
         assert cluster.end(saving).result[-1] == 102

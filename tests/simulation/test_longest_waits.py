@@ -39,7 +39,7 @@ def write(way, sql):
     return act
 
 
-def keep_the_turn(cluster, seconds):
+def keep_the_write_lock(cluster, seconds):
     def act(connection):
         connection.execute("BEGIN")
         connection.execute(SECOND).fetchall()
@@ -53,10 +53,10 @@ def test_every_mode_is_listed():
     assert set(Mode) <= WAYS.keys()
 
 
-def test_the_wait_for_the_turn_ends_after_timeout_and_at_read_committed_after_apply_timeout_more():
+def test_the_wait_for_the_write_lock_ends_after_timeout_and_at_read_committed_after_apply_timeout_more():
     with scripted(timeout=TIMEOUT, apply_timeout=APPLY_TIMEOUT) as cluster:
         assert cluster.do(cluster.third, alone(FIRST)).result == [101]
-        cluster.begin(cluster.second, keep_the_turn(cluster, 3 * LONG))
+        cluster.begin(cluster.second, keep_the_write_lock(cluster, 3 * LONG))
         cluster.let_pass(0.1)
         waiters = {way: cluster.begin(cluster.third, write(way, FIRST)) for way in WAYS}
         for way, waiter in waiters.items():
@@ -72,10 +72,10 @@ def test_the_wait_for_a_row_ends_after_timeout_plus_apply_timeout(way):
         assert isinstance(waiter.result, LeaseTimeout) and waiter.seconds == pytest.approx(LONG, abs=0.6)
 
 
-def test_waits_for_the_turn_and_for_a_row_share_one_deadline():
+def test_waits_for_the_write_lock_and_for_a_row_share_one_deadline():
     with scripted(timeout=TIMEOUT, apply_timeout=APPLY_TIMEOUT) as cluster:
         hold(cluster, cluster.second, FIRST, 3 * LONG)
-        cluster.begin(cluster.first, keep_the_turn(cluster, LONG - 2))
+        cluster.begin(cluster.first, keep_the_write_lock(cluster, LONG - 2))
         cluster.let_pass(0.1)
         waiter = cluster.do(cluster.third, write(Mode.READ_COMMITTED, FIRST))
         assert isinstance(waiter.result, OperationalError) and waiter.seconds == pytest.approx(LONG, abs=0.6)

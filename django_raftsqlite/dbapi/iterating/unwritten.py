@@ -1,4 +1,4 @@
-"""The SELECT of an ``iterator()`` in a transaction that has the turn, but has not written yet.
+"""The SELECT of an ``iterator()`` in a transaction that has the write lock, but has not written yet.
 
 The speculative connection returns all rows of a SELECT at once. Until the first write, this node's file can give the
 same rows, and a reader puts them into a spool.

@@ -34,7 +34,7 @@ from ...sqlite import lock_modes
 from ...sqlite.entry import RowLock
 from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE
 from ..freshness import expire_barriers
-from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_turn
+from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
 
 logger = logging.getLogger("django_raftsqlite.statements")
 
@@ -363,10 +363,10 @@ class RowLocks:
             return self._node.lock_rows(call, patience, timeout=max(seconds, RETRY_SECONDS))
 
         while True:
-            turn_ends, rows_end = deadline.for_turn(), deadline.for_rows()
+            lease_ends, rows_end = deadline.for_write_lock(), deadline.for_rows()
             if call.action in {Action.NOWAIT, Action.SKIP} and not self._unreported:
-                turn_ends = monotonic() + limits.cluster
-            answer = wait_for_turn(ask, limits, turn_ends)
+                lease_ends = monotonic() + limits.cluster
+            answer = wait_for_write_lock(ask, limits, lease_ends)
             if self._loses_only_its_place(answer):
                 self._node.renewals.forget(self.name)
                 self.name, self._is_renewed = _owner_name(self.name), False
@@ -383,7 +383,7 @@ class RowLocks:
             if answer.reply is Reply.OUTLASTED:
                 warn_of_migration(answer.text)
             waits_for_row = answer.reply in {Reply.WAITING, Reply.OUTLASTED}
-            deferred_until = inf if waits_for_row else min(deferred_until, turn_ends)
+            deferred_until = inf if waits_for_row else min(deferred_until, lease_ends)
             if (left := (rows_end if waits_for_row else deferred_until) - monotonic()) <= 0:
                 raise still_locked(answer.text) if waits_for_row else _deferred(call, answer)
             patience = min(CALL_SECONDS, left)

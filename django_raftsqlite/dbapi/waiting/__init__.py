@@ -1,7 +1,7 @@
 """The rules for waits between writers.
 
 - ``modes`` states each transaction mode's policy.
-- ``deadline`` computes how long a statement waits for the turn and for rows.
+- ``deadline`` computes how long a statement waits for the write lock and for rows.
 - ``local_reads`` reads a transaction's unchanged tables from the file.
 - ``warning`` logs the transaction or statement for which others waited.
 """

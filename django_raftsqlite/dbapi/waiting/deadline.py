@@ -19,8 +19,8 @@ class Limits(NamedTuple):
     """A connection's longest waits, in seconds.
 
     - ``cluster``: for a leader, a host or the outcome of a write.
-    - ``turn`` and ``row``: for the turn to write, and for locked rows.
-    - ``statement``: for turns and rows together.
+    - ``write_lock`` and ``row``: for the write lock, and for locked rows.
+    - ``statement``: for write locks and rows together.
 
     A job would lose too much by a timeout. If it ``outwaits`` the last three, it waits while the cluster is up.
 
@@ -28,22 +28,22 @@ class Limits(NamedTuple):
     """
 
     cluster: float
-    turn: float
+    write_lock: float
     row: float
     statement: float
     outwaits: bool = False
 
     @property
     def patience(self) -> float:
-        """The time for which a wait for the turn goes on beyond the timeout."""
-        return self.turn - self.cluster
+        """The time for which a wait for the write lock goes on beyond the timeout."""
+        return self.write_lock - self.cluster
 
     @classmethod
     def of(cls, timeout: float, apply_timeout: float, *, read_committed: bool, patient: bool) -> Limits:
         """Return a connection's limits. A service's connection has a deadline of its own, and is not ``patient``."""
         long = timeout + apply_timeout
-        turn = long if patient and read_committed and timeout else timeout
-        return cls(cluster=timeout, turn=turn, row=long if patient else timeout, statement=long)
+        write_lock = long if patient and read_committed and timeout else timeout
+        return cls(cluster=timeout, write_lock=write_lock, row=long if patient else timeout, statement=long)
 
 
 class Deadline:
@@ -76,9 +76,9 @@ class Deadline:
             self._ends = monotonic() + self.limits.statement
         return self._ends
 
-    def for_turn(self) -> float:
-        """Return the end of a wait for the turn that begins now."""
-        return inf if self.limits.outwaits else min(monotonic() + self.limits.turn, self.for_statement())
+    def for_write_lock(self) -> float:
+        """Return the end of a wait for the write lock that begins now."""
+        return inf if self.limits.outwaits else min(monotonic() + self.limits.write_lock, self.for_statement())
 
     def for_rows(self) -> float:
         """Return the end of the waits for rows, of which the first may begin now."""
@@ -93,7 +93,7 @@ def is_outage(error: LeaseTimeout | Unavailable) -> bool:
     return isinstance(error, Unavailable) and (error.reason != "too slow" or error.long_outage)
 
 
-def wait_for_turn(attempt: Callable[[float], T], limits: Limits, until: float) -> T:
+def wait_for_write_lock(attempt: Callable[[float], T], limits: Limits, until: float) -> T:
     """Call ``attempt(seconds)``, and repeat it ``until`` a time if only other writers are in the way.
 
     The call is repeated only after an error that says that nothing was executed.
@@ -105,9 +105,11 @@ def wait_for_turn(attempt: Callable[[float], T], limits: Limits, until: float) -
             return attempt(seconds)
         except (LeaseTimeout, Unavailable) as error:
             answered = monotonic() if isinstance(error, LeaseTimeout) else answered
-            left = min(until, answered + limits.turn) - monotonic()  # not even a job waits for a silent host for ever
+            left = (
+                min(until, answered + limits.write_lock) - monotonic()
+            )  # not even a job waits for a silent host for ever
             if is_outage(error) or not limits.patience or left <= 0:
                 raise
             # Behind a known holder, wait in one piece, since a direct write would lose its place in the queue.
-            seconds = min(limits.turn if isinstance(error, LeaseTimeout) else limits.cluster, left)
+            seconds = min(limits.write_lock if isinstance(error, LeaseTimeout) else limits.cluster, left)
             time.sleep(RETRY_SECONDS)

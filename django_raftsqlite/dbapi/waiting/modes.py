@@ -1,4 +1,4 @@
-"""The transaction modes, and the one table that says how each shares the turn to write."""
+"""The transaction modes, and the one table that says how each shares the write lock."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ class Mode(Enum):
 
 
 class Policy(NamedTuple):
-    """How a transaction shares the turn to write.
+    """How a transaction shares the write lock.
 
-    - ``reads_take_turn``: the first statement takes the turn, even if it is a read. Otherwise the first write does.
+    - ``reads_take_lock``: the first statement takes the write lock, even if it is a read. Otherwise the first write
+      does.
     - ``yields``: when the transaction lets waiting writers pass.
     - ``locks_rows``: other writers then wait for the transaction's rows.
     - ``checks_reads``: the transaction conflicts if those writers change what it has read.
     - ``exclusive``: the transaction waits for all row locks before it begins.
     """
 
-    reads_take_turn: bool
+    reads_take_lock: bool
     yields: Yields
     locks_rows: bool
     checks_reads: bool
@@ -40,7 +41,7 @@ class Policy(NamedTuple):
         """Return the policy of a transaction that no longer yields."""
         return self._replace(yields=Yields.NEVER)
 
-    def keeping_turn(self, *, has_begun: bool) -> Policy:
+    def keeping_write_lock(self, *, has_begun: bool) -> Policy:
         """Return the policy after ``keep_turn()``. A transaction that ``has_begun`` to lock rows goes on doing so."""
         immediate = POLICIES[Mode.IMMEDIATE]
         if has_begun:
@@ -51,7 +52,7 @@ class Policy(NamedTuple):
 # fmt: off
 POLICIES = {
     #                              reads take   steps             locks   checks  exclusive
-    #                              the turn     aside             rows    reads
+    #                              the write lock     aside             rows    reads
     Mode.DEFERRED:          Policy(False,       Yields.LATE,  False,  True,   False),
     Mode.CONCURRENT:        Policy(False,       Yields.SOON,  False,  True,   False),
     Mode.IMMEDIATE:         Policy(True,        Yields.NEVER, False,  True,   True),

@@ -14,7 +14,7 @@ from ...common.disks import free_bytes
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ...sqlite.file.database_file import DatabaseFile
 from ...sqlite.text import shortened
-from ..cluster.lease import Turn
+from ..cluster.lease import WriteLock
 from ..interfaces import Host
 from .old_readers import FAR_ABOVE
 from .speculation import WriterArbiter
@@ -69,7 +69,7 @@ class Checkpoints:
         self._configured_limit = limit
         self._name = name
         self._since: float | None = None
-        self._interrupted: Turn | None = None
+        self._interrupted: WriteLock | None = None
         self._shrinks = False
         self._frames, self._quiet_since = 0, 0.0
         self._forget()
@@ -158,7 +158,7 @@ class Checkpoints:
             return False
         if self._fills():
             return False
-        self._interrupted = self._arbiter.turn
+        self._interrupted = self._arbiter.write_lock
         wait_seconds = self._wait_seconds
         most = OVERSIZED_WAIT_SECONDS if size > FAR_ABOVE * self._limit else MAX_WAIT_SECONDS
         self._wait_seconds = min(2 * wait_seconds, most)
@@ -177,7 +177,7 @@ class Checkpoints:
 
         This is assumed if the same transaction was already interrupted for an earlier checkpoint.
         """
-        return self._interrupted is not None and self._interrupted is self._arbiter.turn
+        return self._interrupted is not None and self._interrupted is self._arbiter.write_lock
 
     def _failed(self, since: float, size: int, problem: str | None) -> None:
         now = monotonic()

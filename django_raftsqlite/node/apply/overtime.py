@@ -6,14 +6,14 @@ import re
 
 from ...common.clock import monotonic
 from ...sqlite.text import masked
-from ..cluster.lease import Turn
+from ..cluster.lease import WriteLock
 
 _CHECK_AFTER_SECONDS = 1.0
 """The running time after which a statement is stopped if the process that sent the statement has ended."""
 _ABANDON_AFTER_SECONDS = 1.0
 """The time after which an interrupted statement is assumed to be inside a call that cannot be interrupted."""
 _HANDOVER_SECONDS = 0.5
-"""The time in which an interrupted statement is rolled back, and the next writer gets its turn."""
+"""The time in which an interrupted statement is rolled back, and the next writer gets the write lock."""
 _ENDLESS = re.compile(r"\b(?:SELECT|REGEXP|UPDATE\b.*\bFROM)\b", re.IGNORECASE | re.DOTALL)
 """The keywords of statements that may run forever. Any other statement makes at most one pass through a table."""
 
@@ -49,15 +49,15 @@ class Running:
         self._interrupted = self._interrupted or monotonic()
         return monotonic() - self._interrupted > _ABANDON_AFTER_SECONDS
 
-    def overtime(self, turn: Turn, *, wanted: bool) -> str | None:
+    def overtime(self, write_lock: WriteLock, *, wanted: bool) -> str | None:
         """Return the reason to stop the statement now, or None. Any thread.
 
         ``wanted`` means that other writers are waiting for the write lease.
         """
         seconds = self.seconds
-        if seconds > _CHECK_AFTER_SECONDS and turn.gone():
+        if seconds > _CHECK_AFTER_SECONDS and write_lock.gone():
             return "the process that ran it has ended"
-        timeouts = turn.timer.timeouts
+        timeouts = write_lock.timer.timeouts
         if self.meant:
             return None
         if seconds > timeouts.at_most:
@@ -67,7 +67,7 @@ class Running:
         if wanted and seconds > timeouts.wanted and (timeouts.autocommit or self._may_be_endless()):
             if not timeouts.patience:
                 return _describe_interrupt(seconds, 'it exceeded OPTIONS["timeout"] while other writers were waiting')
-            if monotonic() - turn.timer.oldest_waiter > timeouts.patience - _HANDOVER_SECONDS:
+            if monotonic() - write_lock.timer.oldest_waiter > timeouts.patience - _HANDOVER_SECONDS:
                 return _describe_interrupt(seconds, 'other writers have waited for OPTIONS["apply_timeout"]')
         return None
 

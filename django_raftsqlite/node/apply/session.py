@@ -11,7 +11,7 @@ from ...exceptions import LeaseTimeout, OperationalError, Unavailable
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import LeaseLost, LockTimeouts, Urgency
-from ..cluster.lease import LeaseQueue, Turn
+from ..cluster.lease import LeaseQueue, WriteLock
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import WriterArbiter
@@ -28,15 +28,15 @@ class LocalSession:
     """An implementation of :class:`~django_raftsqlite.node.api.BackendSession` in the hosting process.
 
     The session runs in the caller's thread, and the WriterArbiter keeps the session and the applier from writing at
-    once. The session holds the turn from the beginning until COMMIT is sent or the transaction is rolled back. While
-    the COMMIT is being replicated, the node's next transaction runs on top of this transaction's changes.
+    once. The session holds the write lock from the beginning until COMMIT is sent or the transaction is rolled back.
+    While the COMMIT is being replicated, the node's next transaction runs on top of this transaction's changes.
     """
 
     def __init__(
         self,
         arbiter: WriterArbiter,
         lease_queue: LeaseQueue,
-        turn: Turn,
+        write_lock: WriteLock,
         pragmas: Mapping[str, int],
         *,
         calls: Calls,
@@ -46,18 +46,18 @@ class LocalSession:
         self._transactions = transactions
         self._arbiter = arbiter
         self._lease_queue = lease_queue
-        self._turn = turn
+        self._write_lock = write_lock
         self._pragmas = pragmas
         self._sealed = False
         self._seen: SeenChanges | None = None
         self._over = False
         self._in_transaction = True
-        self.meets_locks = turn.meets_locks
+        self.meets_locks = write_lock.meets_locks
         self.base = self._enter()
 
     @property
     def claim(self) -> bytes:
-        return self._turn.claim
+        return self._write_lock.claim
 
     def execute(self, statement: Statement) -> Result:
         (result,) = self.repeat([statement])
@@ -69,8 +69,8 @@ class LocalSession:
         if self._over:
             raise LeaseLost("the transaction is over")
         if statements:
-            self._turn.last = statements[-1].sql
-        results, self._in_transaction = self._arbiter.execute(self._turn, statements)
+            self._write_lock.last = statements[-1].sql
+        results, self._in_transaction = self._arbiter.execute(self._write_lock, statements)
         if results and self._lease_queue.awaited and isinstance(results[-1], Result):
             results[-1].awaited = True
         return results
@@ -81,10 +81,10 @@ class LocalSession:
 
     def allow(self, timeouts: LockTimeouts) -> None:
         """Replace the time limits for this transaction's statements."""
-        self._turn.timer.stay(timeouts)
+        self._write_lock.timer.stay(timeouts)
 
     def yield_lock(self) -> Urgency:
-        return self._turn.timer.yield_lock()
+        return self._write_lock.timer.yield_lock()
 
     @property
     def in_transaction(self) -> bool:
@@ -92,21 +92,21 @@ class LocalSession:
 
     def seal(self) -> None:
         self._check_foreign_keys()
-        self._seen = self._arbiter.seen(self._turn)
-        self._arbiter.leave(self._turn)
+        self._seen = self._arbiter.seen(self._write_lock)
+        self._arbiter.leave(self._write_lock)
         self._sealed = True
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
         if not self._sealed:
             self._check_foreign_keys()
-        on_interruption(partial(self._calls.abandon, self._turn, UNKNOWN))
+        on_interruption(partial(self._calls.abandon, self._write_lock, UNKNOWN))
         on_interruption(partial(self._arbiter.forget, request.id))
-        with self._lease_queue.committing(self._turn):
+        with self._lease_queue.committing(self._write_lock):
             if self._sealed:
                 request.seen = self._seen
-                self._arbiter.commits_alone(self._turn, request)
+                self._arbiter.commits_alone(self._write_lock, request)
             else:
-                self._arbiter.commits(self._turn, request)
+                self._arbiter.commits(self._write_lock, request)
         self._over = True
         how = UNKNOWN
         try:
@@ -115,7 +115,7 @@ class LocalSession:
             return outcome
         except LeaseLost:
             how = ROLLED_BACK
-            self._lease_queue.stolen(self._turn)
+            self._lease_queue.stolen(self._write_lock)
             raise
         except (Unavailable, LeaseTimeout):
             how = ROLLED_BACK
@@ -123,27 +123,27 @@ class LocalSession:
         finally:
             self._arbiter.forget(request.id)  # has no effect if the request was already applied
             self._finish()
-            self._transactions.over(self._turn, how)
+            self._transactions.over(self._write_lock, how)
 
     def rollback(self) -> None:
         if not self._over:
-            on_interruption(partial(self._calls.abandon, self._turn, ROLLED_BACK))
+            on_interruption(partial(self._calls.abandon, self._write_lock, ROLLED_BACK))
             self._over = True
-            self._arbiter.leave(self._turn)
+            self._arbiter.leave(self._write_lock)
             self._finish()
-            self._transactions.over(self._turn, ROLLED_BACK)
+            self._transactions.over(self._write_lock, ROLLED_BACK)
 
     def _check_foreign_keys(self) -> None:
         if self._over:
             raise LeaseLost("the transaction is over")
-        if self._arbiter.open_foreign_keys(self._turn):
+        if self._arbiter.open_foreign_keys(self._write_lock):
             raise StatementError(SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
 
     def _finish(self) -> None:
-        self._lease_queue.finish(self._turn)
+        self._lease_queue.finish(self._write_lock)
 
     def _enter(self) -> Base:
         try:
-            return self._arbiter.enter(self._turn, self._pragmas, self._calls.left_for_writer())
+            return self._arbiter.enter(self._write_lock, self._pragmas, self._calls.left_for_writer())
         except NodeFault as fault:
             raise OperationalError(f"this node cannot begin a transaction: {fault}") from fault

@@ -25,7 +25,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import Ended, LeaseLost, Moved, Yields
-from ..cluster.lease import Turn
+from ..cluster.lease import WriteLock
 from ..requests import Request
 from .overtime import Running
 
@@ -79,22 +79,22 @@ class WriterArbiter:
         self._speculative = speculative
         self._mutex = threading.RLock()  # which knows its owner, also after an interruption
         self._settled = threading.Condition(self._mutex)
-        self._turn: Turn | None = None
+        self._write_lock: WriteLock | None = None
         self._applying = False
         self._committing: list[Committing] = []
         self._pragmas: Mapping[str, int] = {}
         self._running: Running | None = None
 
     @property
-    def turn(self) -> Turn | None:
-        """The turn whose transaction is on the speculative connection at this moment, or None. Any thread."""
-        return self._turn
+    def write_lock(self) -> WriteLock | None:
+        """The write lock whose transaction is on the speculative connection at this moment, or None. Any thread."""
+        return self._write_lock
 
-    def is_idle(self, turn: Turn) -> bool:
-        """Return whether a turn's transaction is in the dry run, between two statements. Any thread."""
-        return self._turn is turn and not turn.timer.busy
+    def is_idle(self, write_lock: WriteLock) -> bool:
+        """Return whether the write lock's transaction is in the dry run, between two statements. Any thread."""
+        return self._write_lock is write_lock and not write_lock.timer.busy
 
-    def enter(self, turn: Turn, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
+    def enter(self, write_lock: WriteLock, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
         """Begin or restart a transaction in the dry run, and return the state on which the transaction is based.
 
         That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
@@ -102,30 +102,32 @@ class WriterArbiter:
 
         Raises LeaseLost if the lease is lost or the time runs out. May raise NodeFault.
         """
-        with self._mutex_in_time(turn, left):
-            self._check_lease(turn)
-            if self._turn is not None:
-                if self._turn is not turn:
-                    self._turn.lost = self._turn.lost or "another transaction of this node got the write lease"
+        with self._mutex_in_time(write_lock, left):
+            self._check_lease(write_lock)
+            if self._write_lock is not None:
+                if self._write_lock is not write_lock:
+                    self._write_lock.lost = (
+                        self._write_lock.lost or "another transaction of this node got the write lease"
+                    )
                 self._speculative_back()
-            self._turn = turn
-            turn.timer.enter_speculation()
-            turn.timer.begin_work()
+            self._write_lock = write_lock
+            write_lock.timer.enter_speculation()
+            write_lock.timer.begin_work()
             try:
                 while True:
-                    turn.moved = False
-                    base = None if self._applying else self._stack_unless_interrupted(turn, pragmas)
+                    write_lock.moved = False
+                    base = None if self._applying else self._stack_unless_interrupted(write_lock, pragmas)
                     if base is not None:
                         return base
                     self._speculative.rollback()
                     if (seconds := left()) <= 0:
                         raise LeaseLost("the previous transaction is still being committed or applied")
                     self._settled.wait(seconds)
-                    self._check_lease(turn)
+                    self._check_lease(write_lock)
             finally:
-                turn.timer.end_work(replayed=0.0)
+                write_lock.timer.end_work(replayed=0.0)
 
-    def execute(self, turn: Turn, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
+    def execute(self, write_lock: WriteLock, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
         """Run statements in the dry run, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled the speculative
@@ -133,7 +135,7 @@ class WriterArbiter:
         connection.
         """
         results: list[Ran] = []
-        with self._mutex, _Working(self, turn) as work:
+        with self._mutex, _Working(self, write_lock) as work:
             for statement in statements:
                 running = self._running = Running(statement.sql, meant=self._speculative.changed_schema)
                 try:
@@ -151,16 +153,16 @@ class WriterArbiter:
                         break
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
-                        turn.needs_committed = True
+                        write_lock.needs_committed = True
                         self._speculative_back()
-                    if turn.lost is not None or turn.moved:
-                        self._check(turn)
+                    if write_lock.lost is not None or write_lock.moved:
+                        self._check(write_lock)
                     results.append(error)
                     if not self._speculative.in_transaction:
                         break
                 finally:
                     self._running = None
-            if turn.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(statements, results):
+            if write_lock.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(statements, results):
                 work.replayed = PINNED_SHARE
             return results, self._speculative.in_transaction
 
@@ -171,65 +173,65 @@ class WriterArbiter:
         the interrupt, as happens inside a SQL function. The speculative connection is then unusable, and the result
         says why the statement was interrupted.
         """
-        running, turn = self._running, self._turn
-        if running is not None and turn is not None:
-            if turn.ended is not None:
+        running, write_lock = self._running, self._write_lock
+        if running is not None and write_lock is not None:
+            if write_lock.ended is not None:
                 self._speculative.interrupt()  # again: the statement may have begun just after the first interrupt
                 return None
-            running.stopped = running.stopped or running.overtime(turn, wanted=wanted)
+            running.stopped = running.stopped or running.overtime(write_lock, wanted=wanted)
             if running.stopped is not None:
                 self._speculative.interrupt()
                 return running.stopped if running.ignores_interrupt() else None
         return None
 
-    def open_foreign_keys(self, turn: Turn) -> bool:
+    def open_foreign_keys(self, write_lock: WriteLock) -> bool:
         """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
-        with self._mutex, _Working(self, turn):
+        with self._mutex, _Working(self, write_lock):
             return bool(self._speculative.deferred_violations())
 
-    def leave(self, turn: Turn) -> None:
-        """Roll the turn's transaction back if it is open. Never raises. Call from the transaction's thread."""
-        if self._turn is not turn:
-            return  # only this thread can put the turn in the dry run, and other threads may hold the mutex for long
+    def leave(self, write_lock: WriteLock) -> None:
+        """Roll the write lock's transaction back if it is open. Never raises. Call from the transaction's thread."""
+        if self._write_lock is not write_lock:
+            return  # only this thread can put the lock in the dry run, and other threads may hold the mutex for long
         with self._mutex:
-            if self._turn is turn:
+            if self._write_lock is write_lock:
                 self._speculative.undo()
-                self._turn = None
+                self._write_lock = None
 
-    def seen(self, turn: Turn) -> SeenChanges | None:
+    def seen(self, write_lock: WriteLock) -> SeenChanges | None:
         """Return a digest of the changes that the transaction has made in the dry run, or None if none is available.
 
         The applier later uses the digest to check that applying the log entry makes the same changes. Raises Moved or
         LeaseLost.
         """
-        with self._mutex, _Working(self, turn):
+        with self._mutex, _Working(self, write_lock):
             return self._speculative.seen()
 
-    def commits(self, turn: Turn, request: Request) -> None:
+    def commits(self, write_lock: WriteLock, request: Request) -> None:
         """Record that the transaction's COMMIT is about to be sent, so that the next transaction sees the changes.
 
         The changes normally stay on the speculative connection. If running them again would be too slow or unsafe,
         the next transaction waits until the COMMIT is applied. Raises Moved or LeaseLost.
         """
-        with self._mutex, _Working(self, turn):
+        with self._mutex, _Working(self, write_lock):
             request.seen = self._speculative.seen()
-            alone = request.solo or self._speculative.changed_schema or turn.timer.worked > MAX_WORK_SECONDS
+            alone = request.solo or self._speculative.changed_schema or write_lock.timer.worked > MAX_WORK_SECONDS
             alone = alone or len(request.payload) > MAX_PENDING_BYTES
             if alone:
                 self._speculative.rollback()
             else:
                 self._speculative.keep()
             self._committing.append(Committing(request.id, request.payload, alone))
-            self._turn = None
+            self._write_lock = None
 
-    def commits_alone(self, turn: Turn, request: Request) -> None:
+    def commits_alone(self, write_lock: WriteLock, request: Request) -> None:
         """Record that a COMMIT is about to be sent for a transaction that was already rolled back.
 
         The next transaction cannot see the changes there, and so waits until this COMMIT is applied. Raises
         LeaseLost.
         """
         with self._mutex:
-            self._check_lease(turn)
+            self._check_lease(write_lock)
             self._committing.append(Committing(request.id, b"", alone=True))
 
     def forget(self, request: RequestId) -> None:
@@ -244,9 +246,9 @@ class WriterArbiter:
                 if any(committing.request == request for committing in self._committing):
                     self._committing = []
 
-    def interrupt(self, turn: Turn) -> None:
+    def interrupt(self, write_lock: WriteLock) -> None:
         """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
-        if self._turn is turn and turn.timer.busy:
+        if self._write_lock is write_lock and write_lock.timer.busy:
             self._speculative.interrupt()
 
     @contextmanager
@@ -273,7 +275,7 @@ class WriterArbiter:
         if not self._mutex.acquire(blocking=False):
             return False
         try:
-            self._applying = self._turn is None and not self._speculative.in_transaction
+            self._applying = self._write_lock is None and not self._speculative.in_transaction
             return self._applying
         finally:
             self._mutex.release()
@@ -308,9 +310,9 @@ class WriterArbiter:
         """Hold the mutex with the dry run rolled back, interrupting any statement that is running there."""
         on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
-            turn = self._turn
-            if turn is not None and turn.timer.busy:
-                turn.moved = True
+            write_lock = self._write_lock
+            if write_lock is not None and write_lock.timer.busy:
+                write_lock.moved = True
                 self._speculative.interrupt()
         try:
             self._speculative_back()
@@ -331,10 +333,10 @@ class WriterArbiter:
             self._committing = kept
 
     @contextmanager
-    def _mutex_in_time(self, turn: Turn, left: Callable[[], float]) -> Iterator[None]:
+    def _mutex_in_time(self, write_lock: WriteLock, left: Callable[[], float]) -> Iterator[None]:
         on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=POLL_SECONDS):
-            self._check_lease(turn)
+            self._check_lease(write_lock)
             if left() <= 0:
                 raise LeaseLost("a statement of another transaction cannot be interrupted")
         try:
@@ -348,10 +350,10 @@ class WriterArbiter:
 
     # Under the mutex --------------------------------------------------------------------------------------
 
-    def _stack_unless_interrupted(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack_unless_interrupted(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
         # The interrupting thread is waiting for the mutex, gets the mutex next, and notifies _settled when done.
         try:
-            return self._stack(turn, pragmas)
+            return self._stack(write_lock, pragmas)
         except BaseException as error:
             if is_interruption(error):
                 self._speculative.recover(error)
@@ -359,14 +361,16 @@ class WriterArbiter:
                 return None
             raise
 
-    def _stack(self, turn: Turn, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
         """Prepare the dry run for a new transaction on top of the pending COMMITs, and return the transaction's base.
 
         The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
         wait until some of the COMMITs are applied.
         """
         speculative, below = self._speculative, self._committing
-        if len(below) >= MAX_PENDING_COMMITS or any(committing.alone or turn.needs_committed for committing in below):
+        if len(below) >= MAX_PENDING_COMMITS or any(
+            committing.alone or write_lock.needs_committed for committing in below
+        ):
             return None
         if not speculative.in_transaction:
             base: Base = speculative.begin(pragmas)
@@ -382,7 +386,7 @@ class WriterArbiter:
                 return None  # SQLite ignores the pragma within a transaction
             speculative.begin_on_top(pragmas)
             base = Base(base.lineage, base.version + len(below), below[-1].request.to_bytes())
-        speculative.record(takes_locks=turn.author.takes_locks, meets_locks=turn.meets_locks)
+        speculative.record(takes_locks=write_lock.author.takes_locks, meets_locks=write_lock.meets_locks)
         return base
 
     def _again(self, committing: Committing) -> bool:
@@ -401,25 +405,25 @@ class WriterArbiter:
         return True
 
     def _speculative_back(self) -> None:
-        if self._turn is not None:
-            self._turn.moved = True
+        if self._write_lock is not None:
+            self._write_lock.moved = True
         self._speculative.rollback()
 
-    def _check_lease(self, turn: Turn) -> None:
-        if turn.ended is not None:
-            raise Ended(turn.ended)
-        if turn.lost is not None:
-            raise LeaseLost(turn.lost)
+    def _check_lease(self, write_lock: WriteLock) -> None:
+        if write_lock.ended is not None:
+            raise Ended(write_lock.ended)
+        if write_lock.lost is not None:
+            raise LeaseLost(write_lock.lost)
 
-    def _check(self, turn: Turn) -> None:
-        self._check_lease(turn)
-        if turn.moved and self._turn is turn:
+    def _check(self, write_lock: WriteLock) -> None:
+        self._check_lease(write_lock)
+        if write_lock.moved and self._write_lock is write_lock:
             raise Moved
 
-    def _check_place(self, turn: Turn) -> None:
-        if self._turn is not turn:
-            turn.lost = turn.lost or "another transaction of this node took its place"
-        self._check(turn)
+    def _check_place(self, write_lock: WriteLock) -> None:
+        if self._write_lock is not write_lock:
+            write_lock.lost = write_lock.lost or "another transaction of this node took its place"
+        self._check(write_lock)
 
 
 def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> bool:
@@ -432,29 +436,29 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
 class _Working:
     """A context manager that reports a transaction's work in the dry run to its timer. Use under WriterArbiter's mutex.
 
-    Entering raises Moved or LeaseLost if the turn's transaction is no longer on the speculative connection. This is a
-    class rather than a generator because a class is faster, and every statement uses one.
+    Entering raises Moved or LeaseLost if the write lock's transaction is no longer on the speculative connection.
+    This is a class rather than a generator because a class is faster, and every statement uses one.
     """
 
-    __slots__ = ("_arbiter", "_turn", "replayed")
+    __slots__ = ("_arbiter", "_write_lock", "replayed")
 
-    def __init__(self, arbiter: WriterArbiter, turn: Turn) -> None:
+    def __init__(self, arbiter: WriterArbiter, write_lock: WriteLock) -> None:
         self._arbiter = arbiter
-        self._turn = turn
+        self._write_lock = write_lock
         self.replayed = 1.0
 
     def __enter__(self) -> _Working:
-        self._arbiter._check_place(self._turn)
-        self._turn.timer.begin_work(statement=True)
+        self._arbiter._check_place(self._write_lock)
+        self._write_lock.timer.begin_work(statement=True)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._turn.timer.end_work(replayed=self.replayed)
+        self._write_lock.timer.end_work(replayed=self.replayed)
         if isinstance(exc_info[1], BaseException) and is_interruption(exc_info[1]):
-            self._turn.moved = True
+            self._write_lock.moved = True
             self._arbiter._speculative.recover(exc_info[1])
             return
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
             self._arbiter._speculative_back()
-            self._arbiter._check(self._turn)
+            self._arbiter._check(self._write_lock)

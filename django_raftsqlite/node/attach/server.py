@@ -19,7 +19,7 @@ from ...sqlite.entry import ItemKind, encode_outcome, make_statement
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
 from ..api import Author, LockTimeouts, Moved
-from ..cluster.lease import Turn
+from ..cluster.lease import WriteLock
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire
@@ -250,7 +250,7 @@ class _Connection:
         pragmas, reason, nowait, timeouts, author = arguments
         self._rollback()
         # The client sends nothing while a statement runs, so a readable socket means that the client has gone.
-        turn = Turn(
+        write_lock = WriteLock(
             f"process {self.pid}",
             reason,
             nowait=nowait,
@@ -258,7 +258,7 @@ class _Connection:
             gone=lambda: wire.readable(self._socket, 0),
             author=Author(*author),
         )
-        self._session = self._host.begin_turn(turn, pragmas, timeout=timeout)
+        self._session = self._host.begin_turn(write_lock, pragmas, timeout=timeout)
         return tuple(self._session.base), self._session.claim, self._session.meets_locks
 
     def _run(self, statements: list[Any]) -> Any:

@@ -3,7 +3,7 @@
 The path of a write:
 
 - ``lease`` queues this node's transactions for the write lease.
-- ``turn_timer`` decides when a transaction should let the others pass.
+- ``write_lock_timer`` decides when a transaction should let the others pass.
 - ``groupcommit`` delays COMMITs briefly, so that several share a log entry.
 - ``leader_client`` sends requests, lease claims and read barriers to the leader.
 - ``health`` records whether this node refuses requests, and why.

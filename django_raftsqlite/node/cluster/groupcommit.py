@@ -25,13 +25,13 @@ The number is limited because the node's next transaction must first replay ever
 
 
 class GroupCommit:
-    """A buffer that holds COMMITs briefly while more transactions of this node wait for their turn.
+    """A buffer that holds COMMITs briefly while more transactions of this node wait for the write lock.
 
     An additional log entry costs every node more than an additional transaction in the same entry: each node syncs
     its log once more, and the speculative connection is rebuilt. A group of COMMITs is sent when no COMMIT has been
-    added for :data:`LINGER_SECONDS`, or after :data:`MAX_HOLD_SECONDS`. If no transaction waits for a turn, a COMMIT
-    is sent at once, so a single client is never delayed. COMMITs are sent in order, and before any message that
-    follows a :meth:`flush`. Any thread may call the methods.
+    added for :data:`LINGER_SECONDS`, or after :data:`MAX_HOLD_SECONDS`. If no transaction waits for the write lock, a
+    COMMIT is sent at once, so a single client is never delayed. COMMITs are sent in order, and before any message
+    that follows a :meth:`flush`. Any thread may call the methods.
     """
 
     def __init__(self, driver: RaftDriver, leader_client: LeaderClient, lease_queue: LeaseQueue) -> None:

@@ -18,7 +18,7 @@ from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, Yields
 from ..interfaces import Host
 from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
-from .turn_timer import TurnTimer
+from .write_lock_timer import WriteLockTimer
 
 UNUSABLE_LEASE_SECONDS = 0.1
 """The time, in seconds, that a node may keep the lease while it is still applying earlier log entries.
@@ -27,8 +27,8 @@ The limit applies only while other nodes wait for the lease.
 """
 
 
-class TurnDenied(Exception):
-    """The refusal of a turn.
+class WriteLockDenied(Exception):
+    """The refusal of the write lock.
 
     ``reason`` is "locked"; "ended" if the transaction was ended while waiting; or "failed", "suspect", "stuck" or
     "stopped" if this node accepts no requests.
@@ -40,14 +40,14 @@ class TurnDenied(Exception):
 
 
 class Behind(Exception):
-    """Raised when a transaction gets its turn, but times out waiting for this node to catch up on the log."""
+    """Raised when a transaction gets the write lock, but times out waiting for this node to catch up on the log."""
 
 
-class Turn(Latch[int | TurnDenied]):
-    """A transaction's request to use the speculative connection, and the transaction's state while it has the turn.
+class WriteLock(Latch[int | WriteLockDenied]):
+    """A transaction's request to use the speculative connection, and the transaction's state while it has the lock.
 
-    A waiting thread receives the log index that must be applied first, or a :class:`TurnDenied`. Points in time are
-    monotonic seconds. The following attributes describe the transaction:
+    A waiting thread receives the log index that must be applied first, or a :class:`WriteLockDenied`. Points in time
+    are monotonic seconds. The following attributes describe the transaction:
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
     - ``what`` is the first statement, and ``last`` the latest one.
@@ -58,9 +58,10 @@ class Turn(Latch[int | TurnDenied]):
 
     The code that runs statements on the speculative connection maintains the other attributes:
 
-    - ``lost`` is the reason why the turn was revoked.
+    - ``lost`` is the reason why the write lock was revoked.
     - ``meets_locks`` means that other transactions may have row locks.
-    - ``moved`` means that the speculative connection was rolled back during the turn in order to apply an entry.
+    - ``moved`` means that the speculative connection was rolled back during the write lock in order to apply an
+      entry.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
     """
 
@@ -98,7 +99,7 @@ class Turn(Latch[int | TurnDenied]):
         self.who = who
         self.what = " ".join(what.split())[:120]
         self.nowait = nowait
-        self.timer = TurnTimer(timeouts, takes_locks=author.takes_locks)
+        self.timer = WriteLockTimer(timeouts, takes_locks=author.takes_locks)
         self.gone = gone
         self.author = author
         self.last = what
@@ -140,7 +141,7 @@ class LeaseQueue:
     The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
     If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
     other nodes wait, a run ends after the time that the leader allows. ``finished`` is the time, in monotonic
-    seconds, when the latest turn ended.
+    seconds, when the latest write lock ended.
 
     Invariants: there is one holder at a time; a claim exists exactly while the node holds or awaits the lease; the
     release of a lease never overtakes a COMMIT that was sent under that lease.
@@ -158,15 +159,15 @@ class LeaseQueue:
     ) -> None:
         """Create the queue.
 
-        ``held`` is called, under the mutex, with the duration in seconds of each turn that ends normally.
+        ``held`` is called, under the mutex, with the duration in seconds of each write lock that ends normally.
         """
         self._host = host
         self._held = held
         self._lease_timeout = inf if lease_timeout is None else lease_timeout
-        self._closes = inf  # when the last turn must end, once the host is about to exit
+        self._closes = inf  # when the last write lock must end, once the host is about to exit
         self._mutex = threading.Lock()
-        self._waiting: deque[Turn] = deque()
-        self._holder: Turn | None = None
+        self._waiting: deque[WriteLock] = deque()
+        self._holder: WriteLock | None = None
         self._autocommit_is_due = False
         self._claim: bytes | None = None
         self._index: int | None = None  # set exactly while the lease is held
@@ -187,16 +188,16 @@ class LeaseQueue:
     def waiting(self) -> list[str]:
         """Describe the transactions that are currently waiting on this node, in order. Any thread."""
         with self._mutex:
-            return [str(turn) for turn in self._waiting]
+            return [str(write_lock) for write_lock in self._waiting]
 
     def utilization(self) -> float:
-        """Return the share of the last minute for which a transaction of this node had the turn. Any thread."""
+        """Return the share of the last minute for which a transaction of this node had the write lock. Any thread."""
         with self._mutex:
             return self._utilization.share()
 
     @property
-    def holder(self) -> Turn | None:
-        """The turn that currently has the lease, or None. Any thread may read this."""
+    def holder(self) -> WriteLock | None:
+        """The write lock that currently has the lease, or None. Any thread may read this."""
         return self._holder
 
     @property
@@ -214,48 +215,48 @@ class LeaseQueue:
 
     # The transactions -------------------------------------------------------------------------------------
 
-    def take(self, turn: Turn) -> None:
-        """Add a transaction's turn to the queue. The caller then waits on ``turn`` until it is granted or denied.
+    def take(self, write_lock: WriteLock) -> None:
+        """Add a transaction's lock to the queue. The caller then waits on ``write_lock`` until it is granted or denied.
 
         Raises LeaseTimeout if the transaction would have to wait but asked not to (NOWAIT).
         """
         with self._mutex:
-            if turn.nowait and (self._holder is not None or self._waiting):
+            if write_lock.nowait and (self._holder is not None or self._waiting):
                 first = self._holder or self._waiting[0]
                 raise LeaseTimeout(f"database is locked (NOWAIT): the write lease is held by {first}")
-            insort(self._waiting, turn, key=attrgetter("place"))
+            insort(self._waiting, write_lock, key=attrgetter("place"))
             self._next()
 
-    def _remove(self, turn: Turn) -> bool:
-        if is_queued := turn in self._waiting:
-            self._waiting.remove(turn)
+    def _remove(self, write_lock: WriteLock) -> bool:
+        if is_queued := write_lock in self._waiting:
+            self._waiting.remove(write_lock)
         return is_queued
 
-    def begin(self, turn: Turn, index: int) -> bool:
-        """Return whether a granted turn may begin, now that this node has applied the log up to ``index``.
+    def begin(self, write_lock: WriteLock, index: int) -> bool:
+        """Return whether a granted write lock may begin, now that this node has applied the log up to ``index``.
 
-        If the term or the grant has changed meanwhile, the turn goes back to the front of the queue, and the caller
-        must wait again. A grant is only valid in its term, because a new leader may have replaced the entry at
+        If the term or the grant has changed meanwhile, the write lock goes back to the front of the queue, and the
+        caller must wait again. A grant is only valid in its term, because a new leader may have replaced the entry at
         ``index``. The writes that the transaction must see may then come later in the log.
         """
         with self._mutex:
             present = self._term == self._host.term
-            if self._holder is not turn or (present and self._index == index):
+            if self._holder is not write_lock or (present and self._index == index):
                 return True
             self._holder = None
-            turn.reset()
-            self._waiting.appendleft(turn)
+            write_lock.reset()
+            self._waiting.appendleft(write_lock)
             if not present:
                 self._index = None  # the claim has been sent to the next leader, or will be once one is known
             self._next()
             return False
 
-    def finish(self, turn: Turn) -> None:
-        """End the turn after the transaction has sent its COMMIT or rolled back. A second call is harmless."""
+    def finish(self, write_lock: WriteLock) -> None:
+        """End the write lock after the transaction has sent its COMMIT or rolled back. A second call is harmless."""
         with self._mutex:
-            if self._holder is turn:
+            if self._holder is write_lock:
                 self.finished = monotonic()
-                self._held(self.finished - turn.began)
+                self._held(self.finished - write_lock.began)
                 self._holder = None
                 self._next()
 
@@ -264,71 +265,72 @@ class LeaseQueue:
         """Whether the leader has reported that other requests are waiting for this node's lease. Any thread."""
         return self._ends is not None
 
-    def defer(self, turn: Turn) -> None:
-        """Put a granted turn back at the front of the queue, because this node is still applying earlier entries.
+    def defer(self, write_lock: WriteLock) -> None:
+        """Put a granted lock back at the front of the queue, because this node is still applying earlier entries.
 
         Meanwhile the leader may grant the lease to nodes that queued later, and grants the lease to this node again
-        once the index is applied. No COMMIT was sent under the lease, since the turn's transaction has not begun.
+        once the index is applied. No COMMIT was sent under the lease, since the write lock's transaction has not
+        begun.
         """
         with self._mutex:
-            held = self._holder is turn
+            held = self._holder is write_lock
             if held:
                 self._holder = None
-            turn.reset()
-            turn.lost, turn.moved = None, False
-            self._waiting.appendleft(turn)
+            write_lock.reset()
+            write_lock.lost, write_lock.moved = None, False
+            self._waiting.appendleft(write_lock)
             if held and self._claim is not None and self._index is not None:
                 self._host.defer_lease(self._claim, self._index)
                 self._index = self._ends = None
             self._next()
 
-    def leave(self, turn: Turn) -> str | None:
-        """Remove the turn from the queue. Return a description of the lease's holder, if known."""
+    def leave(self, write_lock: WriteLock) -> str | None:
+        """Remove the write lock from the queue. Return a description of the lease's holder, if known."""
         with self._mutex:
-            if self._holder is turn:
+            if self._holder is write_lock:
                 self._holder = None
             else:
-                self._remove(turn)
+                self._remove(write_lock)
             holder = self._holder
             self._next()
         return self._elsewhere if holder is None else str(holder)
 
-    def stolen(self, turn: Turn) -> None:
-        """Drop the lease, because the leader refused this turn's COMMIT and reported another holder."""
+    def stolen(self, write_lock: WriteLock) -> None:
+        """Drop the lease, because the leader refused this write lock's COMMIT and reported another holder."""
         with self._mutex:
-            if self._claim == turn.claim:
+            if self._claim == write_lock.claim:
                 self._drop()
             self._next()
 
-    def end(self, turn: Turn, why: str) -> bool:
-        """End the turn's transaction permanently, in any state. Return False if the COMMIT is already being sent."""
+    def end(self, write_lock: WriteLock, why: str) -> bool:
+        """End the holder's transaction permanently, in any state. Return False if the COMMIT is already being sent."""
         with self._mutex:
-            if turn.committing:
+            if write_lock.committing:
                 return False
-            turn.ended = why
-            if self._remove(turn):
-                turn.set(TurnDenied("ended", why))
+            write_lock.ended = why
+            if self._remove(write_lock):
+                write_lock.set(WriteLockDenied("ended", why))
             else:
-                self._lose(turn, why)
-            if self._holder is turn:
+                self._lose(write_lock, why)
+            if self._holder is write_lock:
                 self._holder = None
             self._next()
             return True
 
     @contextmanager
-    def committing(self, turn: Turn) -> Iterator[None]:
+    def committing(self, write_lock: WriteLock) -> Iterator[None]:
         """Mark the transaction as committing while the block sends the COMMIT, so that :meth:`end` cannot end it.
 
         The mark stays after the block, unless the block raises. Raises Ended if the transaction was already ended.
         """
         with self._mutex:
-            if turn.ended is not None:
-                raise Ended(turn.ended)
-            turn.committing = True
+            if write_lock.ended is not None:
+                raise Ended(write_lock.ended)
+            write_lock.committing = True
         try:
             yield
         except BaseException:
-            turn.committing = False
+            write_lock.committing = False
             raise
 
     def next_to_yield(self, watcher: str, seconds: float) -> str:
@@ -343,44 +345,44 @@ class LeaseQueue:
             self._watchers[watcher] = changed, end
             try:
                 while (now := monotonic()) < end:
-                    turn, due = self._holder, inf
-                    if turn is not None and turn.author.watcher == watcher:
+                    write_lock, due = self._holder, inf
+                    if write_lock is not None and write_lock.author.watcher == watcher:
                         self._blocking_holder()
-                        if (due := turn.timer.ask_if_due(now, self._lease_timeout, self._closes)) <= now:
-                            return turn.author.transaction
+                        if (due := write_lock.timer.ask_if_due(now, self._lease_timeout, self._closes)) <= now:
+                            return write_lock.author.transaction
                     changed.wait(min(due, end) - now)
                 return ""
             finally:
                 self._watchers.pop(watcher, None)
 
     def close_after(self, seconds: float) -> None:
-        """Grant no more turns, and have the holder yield unless it ends within ``seconds``. Any thread."""
+        """Grant no more write locks, and have the holder yield unless it ends within ``seconds``. Any thread."""
         with self._mutex:
             self._closes = monotonic() + seconds
             self._wake_watcher()
 
-    def is_overdue(self, turn: Turn, now: float) -> bool:
+    def is_overdue(self, write_lock: WriteLock, now: float) -> bool:
         """Return whether an idle holder's time is over, and its process has failed to yield."""
-        limit = turn.timer.limit(self._lease_timeout, self._closes)
-        return now >= (turn.timer.revokes_at(limit) if turn.author.watcher else limit)
+        limit = write_lock.timer.limit(self._lease_timeout, self._closes)
+        return now >= (write_lock.timer.revokes_at(limit) if write_lock.author.watcher else limit)
 
-    def _blocking_holder(self) -> Turn | None:
+    def _blocking_holder(self) -> WriteLock | None:
         """Return the holder if it keeps others waiting, and tell its timer."""
-        turn = self._holder
-        if turn is None:
+        write_lock = self._holder
+        if write_lock is None:
             return None
-        soon = turn.timer.timeouts.yields >= Yields.SOON
+        soon = write_lock.timer.timeouts.yields >= Yields.SOON
         if self.wanted or self._closes < inf or (self.contested and soon):
-            turn.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
-            return turn
-        turn.timer.nobody_waits()
+            write_lock.timer.others_wait(min(self._waiting[0].began if self._waiting else inf, self._oldest_remote))
+            return write_lock
+        write_lock.timer.nobody_waits()
         return None
 
     def _wake_watcher(self) -> None:
-        turn = self._blocking_holder()
-        if turn is not None and turn.author.watcher in self._watchers:
-            changed, end = self._watchers[turn.author.watcher]
-            if turn.timer.due(turn.timer.limit(self._lease_timeout, self._closes)) < end:
+        write_lock = self._blocking_holder()
+        if write_lock is not None and write_lock.author.watcher in self._watchers:
+            changed, end = self._watchers[write_lock.author.watcher]
+            if write_lock.timer.due(write_lock.timer.limit(self._lease_timeout, self._closes)) < end:
                 changed.notify()
 
     def _next(self) -> None:
@@ -392,16 +394,16 @@ class LeaseQueue:
             self._return()
         while self._index is not None and self._waiting and self._closes == inf:
             place = self._next_place()
-            turn = self._waiting[place]
-            turn.claim = self._claim or b""
-            turn.began = monotonic()
-            turn.timer.start()
-            self._holder = turn
+            write_lock = self._waiting[place]
+            write_lock.claim = self._claim or b""
+            write_lock.began = monotonic()
+            write_lock.timer.start()
+            self._holder = write_lock
             del self._waiting[place]
             try:
-                granted = turn.set(self._index)
+                granted = write_lock.set(self._index)
             except BaseException:  # an interruption of this thread must not strand another
-                turn.set(self._index)
+                write_lock.set(self._index)
                 raise
             if granted:
                 self._utilization.set(busy=True)
@@ -413,7 +415,9 @@ class LeaseQueue:
             self._claim = secrets.token_bytes(16)
             try:
                 self._claimed, self._oldest_remote = monotonic(), inf
-                self._host.claim_lease(self._claim, str(first), all(turn.nowait for turn in self._waiting))
+                self._host.claim_lease(
+                    self._claim, str(first), all(write_lock.nowait for write_lock in self._waiting)
+                )
             except BaseException:  # it may not have been sent; when this thread leaves, it claims anew for the others
                 self._return()
                 raise
@@ -421,7 +425,9 @@ class LeaseQueue:
             self._return()
 
     def _next_place(self) -> int:
-        autocommits = (place for place, turn in enumerate(self._waiting) if turn.timer.timeouts.autocommit)
+        autocommits = (
+            place for place, write_lock in enumerate(self._waiting) if write_lock.timer.timeouts.autocommit
+        )
         place = next(autocommits, 0) if self._autocommit_is_due else 0
         self._autocommit_is_due = not self._waiting[place].timer.timeouts.autocommit
         return place
@@ -463,10 +469,12 @@ class LeaseQueue:
             if holder is not None:
                 self._lose(holder, text)
             ended = reason in {"failed", "suspect", "stuck", "stopped"}
-            given_up = [turn for turn in self._waiting if ended or (reason == "locked" and turn.nowait)]
-            for turn in given_up:
-                self._remove(turn)
-                turn.set(TurnDenied(reason, text))
+            given_up = [
+                write_lock for write_lock in self._waiting if ended or (reason == "locked" and write_lock.nowait)
+            ]
+            for write_lock in given_up:
+                self._remove(write_lock)
+                write_lock.set(WriteLockDenied(reason, text))
             self._next()
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
@@ -506,50 +514,51 @@ class LeaseQueue:
             self._index = self._ends = None
             return True
 
-    def revoke(self, turn: Turn, why: str) -> None:
-        """Revoke the turn of a holder that blocks other work, and grant the next turn. Loop thread."""
+    def revoke(self, write_lock: WriteLock, why: str) -> None:
+        """Revoke the write lock of a holder that blocks other work, and grant the next write lock. Loop thread."""
         with self._mutex:
-            if self._holder is turn:
-                self._lose(turn, why)
+            if self._holder is write_lock:
+                self._lose(write_lock, why)
                 self._holder = None
                 self._next()
 
-    def _lose(self, turn: Turn, why: str) -> None:
-        turn.lost = turn.lost or why
-        self._host.interrupt(turn)
+    def _lose(self, write_lock: WriteLock, why: str) -> None:
+        write_lock.lost = write_lock.lost or why
+        self._host.interrupt(write_lock)
 
 
-def take_turn(
-    lease_queue: LeaseQueue, turn: Turn, applied: Applied, left: Callable[[], float]
-) -> int | TurnDenied | None:
-    """Queue a turn, and wait until the turn is granted and this node has applied the log up to the grant's index.
+def take_write_lock(
+    lease_queue: LeaseQueue, write_lock: WriteLock, applied: Applied, left: Callable[[], float]
+) -> int | WriteLockDenied | None:
+    """Queue the write lock, and wait until it is granted and this node has applied the log up to the grant's index.
 
     If other nodes wait while this node is still catching up, they get the lease first, after
-    :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets a turn.
+    :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets the write lock.
 
-    Return the log index, or a :class:`TurnDenied`. ``left()`` returns the seconds that remain. If the time runs out,
-    return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT turn would have to wait.
+    Return the log index, or a :class:`WriteLockDenied`. ``left()`` returns the seconds that remain. If the time runs
+    out, return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT write lock would
+    have to wait.
     """
     index, grace_seconds = 0, UNUSABLE_LEASE_SECONDS
-    lease_queue.take(turn)
+    lease_queue.take(write_lock)
     while True:
-        granted = turn.wait(left)
+        granted = write_lock.wait(left)
         if granted is None and applied.index < index:
             raise Behind
         if not isinstance(granted, int):
             return granted
         index = granted
-        # In a long queue, each turn comes at the last moment, and must still get to apply the latest entry.
+        # In a long queue, each write lock comes at the last moment, and must still get to apply the latest entry.
         at_least = monotonic() + UNUSABLE_LEASE_SECONDS
         while not applied.wait(index, _at_most(grace_seconds, left, at_least)):
             if left() <= 0:
                 raise Behind
             if lease_queue.contested:
-                lease_queue.defer(turn)
+                lease_queue.defer(write_lock)
                 grace_seconds *= 2
                 break
         else:
-            if lease_queue.begin(turn, index):
+            if lease_queue.begin(write_lock, index):
                 return index
 
 

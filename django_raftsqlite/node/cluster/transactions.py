@@ -16,7 +16,7 @@ from ..messages.locks import ID_LENGTH, Wait
 from ..messages.members import EndAnswer, EndCommand
 from ..rows.lock_client import LockClient
 from ..threads import Latch
-from .lease import LeaseQueue, Turn
+from .lease import LeaseQueue, WriteLock
 from .member_reports import MemberReports
 
 """The prefix of this module's message types."""
@@ -38,8 +38,9 @@ class EndResult(NamedTuple):
 class Transactions:
     """The registry of the open write transactions in this node's processes, which an operator can list and end.
 
-    A transaction keeps its id when it gives up its turn and requests another, so an ended transaction cannot begin
-    again. No method waits. Only the loop thread lists and ends transactions, and the other methods are thread-safe.
+    A transaction keeps its id when it gives up the write lock and requests another, so an ended transaction cannot
+    begin again. No method waits. Only the loop thread lists and ends transactions, and the other methods are
+    thread-safe.
     """
 
     def __init__(self, lease_queue: LeaseQueue, row_locks: LockClient, waits: Callable[[], list[Wait]]) -> None:
@@ -47,49 +48,49 @@ class Transactions:
         self.waits = waits
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
-        self._open: dict[str, Turn] = {}
+        self._open: dict[str, WriteLock] = {}
         self._over: deque[tuple[str, str]] = deque(maxlen=REMEMBERED)
         self._ended: dict[str, str] = {}
 
-    def begin(self, turn: Turn) -> None:
-        """Register a transaction that requests a turn, for the first time or again after giving up an earlier turn.
+    def begin(self, write_lock: WriteLock) -> None:
+        """Register a transaction that requests the write lock, for the first time or again after yielding.
 
         Raises Ended if the transaction has been ended by force.
         """
         with self._mutex:
-            why = self._ended.get(turn.author.transaction)
+            why = self._ended.get(write_lock.author.transaction)
             if why is not None:
                 raise Ended(why)
-            self._open[turn.author.transaction] = turn
+            self._open[write_lock.author.transaction] = write_lock
 
-    def over(self, turn: Turn, how: str) -> None:
-        """Record that a transaction's turn is over. ``how`` is the outcome, in words. A second call is harmless."""
-        name = turn.author.transaction
+    def over(self, write_lock: WriteLock, how: str) -> None:
+        """Record that a transaction's lock is over. ``how`` is the outcome, in words. A second call is harmless."""
+        name = write_lock.author.transaction
         with self._mutex:
-            if self._open.get(name) is turn:
+            if self._open.get(name) is write_lock:
                 del self._open[name]
-                self._over.append((name, YIELDED if turn.timer.yields else how))
+                self._over.append((name, YIELDED if write_lock.timer.yields else how))
 
-    def open_turns(self) -> list[Turn]:
-        """Return the turns that are awaited or held, or whose COMMITs are under way."""
+    def open_write_locks(self) -> list[WriteLock]:
+        """Return the write locks that are awaited or held, or whose COMMITs are under way."""
         with self._mutex:
             return list(self._open.values())
 
     def to_report(self) -> list[tuple[Any, ...]]:
         """Return the open transactions for this node's report, oldest first, as tuples of :data:`FIELDS`."""
         with self._mutex:
-            turns = sorted(self._open.values(), key=lambda turn: turn.since)[:SHOWN]
+            write_locks = sorted(self._open.values(), key=lambda write_lock: write_lock.since)[:SHOWN]
         now = monotonic()
         listed = [
             (
-                turn.author.transaction,
-                turn.author.process,
-                turn.author.thread,
-                round(now - turn.since, 1),
-                turn.state,
-                turn.latest,
+                write_lock.author.transaction,
+                write_lock.author.process,
+                write_lock.author.thread,
+                round(now - write_lock.since, 1),
+                write_lock.state,
+                write_lock.latest,
             )
-            for turn in turns
+            for write_lock in write_locks
         ]
         waits = {wait.waiter: wait for wait in reversed(self.waits())}
         for known in list(self._row_locks.owners.values()):
@@ -104,28 +105,30 @@ class Transactions:
         """End the transaction ``name``, or explain why that is impossible. Return None for an unknown name."""
         why = f"the transaction was ended by {by}; nothing of it was committed"
         with self._mutex:
-            turn = self._open.get(name)
+            write_lock = self._open.get(name)
             how = next((how for each, how in reversed(self._over) if each == name), None)
             if (known := self._row_locks.find(name)) is not None:
                 how = HAS_LOCKS
             elif how != COMMITTED:
                 how = self._row_locks.outcome(name) or how
-            if turn is None and how is None:
+            if write_lock is None and how is None:
                 return None
-            if (known and known.is_committing) or (turn is not None and not self._lease_queue.end(turn, why)):
+            if (known and known.is_committing) or (
+                write_lock is not None and not self._lease_queue.end(write_lock, why)
+            ):
                 return EndResult(False, f"the transaction {name} is being committed, and can no longer be ended")
-            if turn is None and name in self._ended:
+            if write_lock is None and name in self._ended:
                 return EndResult(False, f"the transaction {name} has already been ended")
-            if turn is None and how not in {ROLLED_BACK, YIELDED, HAS_LOCKS}:
+            if write_lock is None and how not in {ROLLED_BACK, YIELDED, HAS_LOCKS}:
                 return EndResult(False, f"the transaction {name} {how}: it cannot be ended")
             while len(self._ended) >= REMEMBERED:
                 del self._ended[next(iter(self._ended))]
             self._ended[name] = why
         if known is not None:
             self._row_locks.end(known.owner.name, why)
-        if turn is None and how == ROLLED_BACK:
+        if write_lock is None and how == ROLLED_BACK:
             return EndResult(False, f"the transaction {name} has already been rolled back")
-        what = f"it {how}" if turn is None else f"{turn.who}: {turn.latest}"
+        what = f"it {how}" if write_lock is None else f"{write_lock.who}: {write_lock.latest}"
         return EndResult(True, f"the transaction {name} was ended: {what}")
 
 

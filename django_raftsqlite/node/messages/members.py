@@ -9,8 +9,8 @@ from typing import Any, Literal, NotRequired, TypedDict, get_args
 from ..status_types import ApplyingStatus, ReleaseStatus
 from .locks import Access, LockAnswer, LockCall, Wait
 
-TurnsReport = tuple[float, int, str, str]
-"""A node's share of the last minute with the turn, its waiters, and its holder's id and first written table."""
+WriteLockReport = tuple[float, int, str, str]
+"""A node's share of the last minute with the write lock, its waiters, and its holder's id and first written table."""
 
 
 class MemberReport(TypedDict, total=False):
@@ -37,8 +37,8 @@ class MemberReport(TypedDict, total=False):
 
     # Work in progress
     applying: ApplyingStatus | None
-    turn: str | None  # the description of the transaction that has the turn
-    turns: TurnsReport
+    turn: str | None  # the description of the transaction that has the write lock
+    turns: WriteLockReport
     transactions: list[tuple[Any, ...]]
     row_waits: list[Wait]  # from the leader
     prepared: int  # the last long entry that the member has executed up to its COMMIT

@@ -45,15 +45,15 @@ class Delays(Part):
             del self._longest[next(iter(self._longest))]
 
     def _blocking(self, view: RaftView, reports: Mapping[str, MemberReport]) -> Iterator[str | bytes]:
-        """Yield those for whose turn, rows or log entry another writer is waiting."""
+        """Yield those for whose write lock, rows or log entry another writer is waiting."""
         queue = self._lease_queue
-        turn, working = queue.holder, self._applier.working()
-        if turn is not None and turn.timer.ran and queue.wanted:
-            yield turn.author.transaction
+        write_lock, working = queue.holder, self._applier.working()
+        if write_lock is not None and write_lock.timer.ran and queue.wanted:
+            yield write_lock.author.transaction
         yield from {wait.holder for wait in self._waits() if wait.holder}
         if working is not None and (request := working[1].request) is not None:
-            # No transaction can work while an entry is applied, not even one that has the turn.
+            # No transaction can work while an entry is applied, not even one that has the write lock.
             elsewhere = any(report.get("transactions") for report in reports.values())
             later = view.last_index > working[0]
-            if turn is not None or len(queue) or elsewhere or later:
+            if write_lock is not None or len(queue) or elsewhere or later:
                 yield request.to_bytes()

@@ -35,7 +35,7 @@ from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, Transaction
 from ..telemetry.catching_up import CatchingUp
 from ..telemetry.measures import Measures
 from .busy import Busy
-from .write_lock import turns_report, write_lock_status
+from .write_lock import write_lock_report, write_lock_status
 
 QUEUE_SHOWN = 20
 RECENT_SECONDS = 2.0
@@ -146,7 +146,9 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
             "lease": self.at_work(),
-            "write_lock": write_lock_status([turns_report(self._lease_queue, self._leader.sequencer), *turns], waits),
+            "write_lock": write_lock_status(
+                [write_lock_report(self._lease_queue, self._leader.sequencer), *turns], waits
+            ),
             "waiting": len(self._leader.sequencer) + len(self._lease_queue),
             "queue": self._queue(),
             "transactions": [
@@ -190,8 +192,8 @@ class Report:
         holder = self._leader.sequencer.holder
         if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
             return self._lease_queue.who()
-        turn: str | None = self._member_reports.latest.get(holder.source, {}).get("turn")
-        return turn
+        write_lock: str | None = self._member_reports.latest.get(holder.source, {}).get("turn")
+        return write_lock
 
     def _queue(self) -> list[str]:
         """Describe the transactions that wait for the write lease: this node's and, on the leader, other nodes'."""
@@ -267,7 +269,7 @@ class Report:
             **self._preference.progress(),
             "speaks": self._config.protocols[1],
             "turn": self._lease_queue.who(),
-            "turns": turns_report(self._lease_queue, self._leader.sequencer),
+            "turns": write_lock_report(self._lease_queue, self._leader.sequencer),
             "transactions": self._transactions.to_report(),
             "receiving": self._upkeep.receiving,
             "lacking": sorted(self._driver.view.awaits_copies),

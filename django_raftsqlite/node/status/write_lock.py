@@ -9,19 +9,19 @@ from ...sqlite.text import target_table
 from ..cluster.lease import LeaseQueue
 from ..cluster.sequencer import Sequencer
 from ..messages.locks import Wait
-from ..messages.members import TurnsReport
+from ..messages.members import WriteLockReport
 from ..status_types import WriteLockStatus
 
 
-def turns_report(queue: LeaseQueue, sequencer: Sequencer) -> TurnsReport:
-    """Return what a node tells the others about its own turns. The leader also counts direct writes."""
-    turn = queue.holder
-    holder = ("", "") if turn is None else (turn.author.transaction, target_table(turn.what))
+def write_lock_report(queue: LeaseQueue, sequencer: Sequencer) -> WriteLockReport:
+    """Return what a node tells the others about its own write locks. The leader also counts direct writes."""
+    write_lock = queue.holder
+    holder = ("", "") if write_lock is None else (write_lock.author.transaction, target_table(write_lock.what))
     return round(queue.utilization(), 3), len(queue) + sequencer.count_writes(), *holder
 
 
-def write_lock_status(reports: Iterable[TurnsReport], waits: Iterable[Wait]) -> WriteLockStatus:
-    """Add up the members' turns, and find the longest queue, for the turn or for one transaction's rows."""
+def write_lock_status(reports: Iterable[WriteLockReport], waits: Iterable[Wait]) -> WriteLockStatus:
+    """Add up the members' locks, and find the longest queue, for the lock or for one transaction's rows."""
     waiters = Counter({wait.waiter: (wait.holder, wait.table) for wait in waits}.values())
     deferred = waiters.pop(("", ""), 0)
     shares, queued, transactions, tables = zip(*reports, strict=True)

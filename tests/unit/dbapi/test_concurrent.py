@@ -185,7 +185,7 @@ def test_without_a_new_id_nothing_is_reserved(node, first, sql, parameters):
         (f"SELECT * FROM Item {FOR_UPDATE}", ()),
     ],
 )
-def test_a_transaction_keeps_its_turn_for_an_id_that_cannot_be_kept_a_schema_change_or_a_lock(
+def test_a_transaction_keeps_the_write_lock_for_an_id_that_cannot_be_kept_a_schema_change_or_a_lock(
     node, first, sql, parameters
 ):
     rows(first, CREATE, "pinned")
@@ -194,7 +194,7 @@ def test_a_transaction_keeps_its_turn_for_an_id_that_cannot_be_kept_a_schema_cha
     first.commit()
 
 
-def test_a_transaction_that_cannot_be_run_again_keeps_its_turn(node, first, monkeypatch):
+def test_a_transaction_that_cannot_be_run_again_keeps_the_write_lock(node, first, monkeypatch):
     monkeypatch.setattr(script, "LIMIT", 2000)
     rows(first, CREATE, "x" * 3000)
     assert not yields(node)

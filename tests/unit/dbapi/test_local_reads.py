@@ -1,4 +1,4 @@
-"""A transaction that has the turn reads unchanged tables from the file, and gets the answers of the dry run."""
+"""A transaction that has the write lock reads unchanged tables from the file, and gets the answers of the dry run."""
 
 import threading
 from math import inf
@@ -119,7 +119,7 @@ def test_a_select_sees_a_commit_that_is_still_pending(site, connection, monkeypa
 
 @pytest.mark.parametrize("ends_with", [UNCHANGED, "COMMIT"])
 @serializable
-def test_a_local_read_is_compared_after_the_loss_of_the_turn(site, connection, ends_with):
+def test_a_local_read_is_compared_after_the_loss_of_the_write_lock(site, connection, ends_with):
     with connection.lock:
         connection.execute(FIRST)
         assert value(connection, UNCHANGED) == 0

@@ -13,7 +13,7 @@ from django_raftsqlite.dbapi.transaction import State
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
-from django_raftsqlite.node.cluster.turn_timer import TurnTimer
+from django_raftsqlite.node.cluster.write_lock_timer import WriteLockTimer
 from django_raftsqlite.node.exactly_once import RequestSender
 from django_raftsqlite.node.rows import lock_manager, renewals
 from django_raftsqlite.sqlite import lock_modes
@@ -38,7 +38,7 @@ NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY
 def site(tmp_path, monkeypatch):
     """A site on which no transaction is ever idle for long enough to be asked to yield."""
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
-    monkeypatch.setattr(TurnTimer, "_pause", 1000.0)
+    monkeypatch.setattr(WriteLockTimer, "_pause", 1000.0)
     monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
     monkeypatch.setattr(write_set, "MERGE_AT", 2)
     prefer_the_lease(monkeypatch)
@@ -114,7 +114,7 @@ def test_neither_renewals_nor_waiters_for_its_rows_make_a_job_yield(site, monkey
 
 
 @pytest.mark.parametrize("exists", [True, False], ids=["later notices", "a site's first"])
-def test_a_jobs_notices_neither_keep_its_turn_nor_get_ids_before_its_commit(site, exists):
+def test_a_jobs_notices_neither_keep_the_write_lock_nor_get_ids_before_its_commit(site, exists):
     if exists:
         site.rows(NOTICES)
     notify = "INSERT INTO raftsqlite_notices (channel, payload) VALUES ('{}', '')".format
@@ -143,7 +143,7 @@ def test_a_jobs_notices_neither_keep_its_turn_nor_get_ids_before_its_commit(site
     ],
     ids=lambda text: text[:40],
 )
-def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says_why(
+def test_a_job_that_cannot_be_sure_to_return_keeps_the_write_lock_and_the_warning_says_why(
     site, monkeypatch, caplog, sql, why
 ):
     monkeypatch.setattr("django_raftsqlite.dbapi.transaction.WARN_AFTER_SECONDS", 0.0)
@@ -159,7 +159,7 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_its_turn_and_the_warning_says
     assert f"could not let them pass because {why}" in caplog.text
 
 
-@pytest.mark.parametrize(("saves", "state"), [(1, State.EMPTY), (100, State.HAS_TURN)])
+@pytest.mark.parametrize(("saves", "state"), [(1, State.EMPTY), (100, State.HAS_WRITE_LOCK)])
 def test_after_a_write_with_triggers_only_a_short_transaction_yields_when_it_idles(site, saves, state):
     job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
     job.transaction.yield_lock(Urgency.IF_SAFE)
@@ -167,7 +167,7 @@ def test_after_a_write_with_triggers_only_a_short_transaction_yields_when_it_idl
     job.commit()
 
 
-def test_a_job_keeps_its_turn_if_it_asks_to(site):
+def test_a_job_keeps_the_write_lock_if_it_asks_to(site):
     job = begin(site)
     job.keep_turn()
     job.execute(ADD).fetchall()
@@ -274,7 +274,7 @@ def test_skip_locked_passes_the_rows_of_a_job_in_a_few_rounds(site, monkeypatch)
     assert len(queries) <= 5
 
 
-def test_a_job_whose_script_is_too_large_to_repeat_commits_if_it_keeps_its_turn(site, monkeypatch):
+def test_a_job_whose_script_is_too_large_to_repeat_commits_if_it_keeps_the_write_lock(site, monkeypatch):
     monkeypatch.setattr(write_set, "MAX_BYTES", 50_000)
     monkeypatch.setattr(pace, "WORK_FACTOR", 0)
     begin(site, MANY, f"INSERT INTO keyless VALUES ('{'x' * 50_000}')", ADD).commit()

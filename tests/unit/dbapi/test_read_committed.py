@@ -234,7 +234,7 @@ def test_a_reference_waits_for_the_deletion_of_many_rows(site):
 
 
 @pytest.mark.parametrize(("reason", "waited"), [("too slow", True), ("too slow", False), ("no quorum", True)])
-def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(site, reason, waited):
+def test_the_wait_for_the_write_lock_outlasts_the_timeout_unless_the_cluster_is_down(site, reason, waited):
     holder, error = site.begin(FIRST), Unavailable("the write was not sent", reason)
     error.long_outage = not waited
     answers, commit = [wire.decode_error(wire.encode_error(error)), mock.DEFAULT], site.node.commit_write_set
@@ -244,7 +244,7 @@ def test_the_wait_for_a_turn_outlasts_the_timeout_unless_the_cluster_is_down(sit
 
 
 @under_the_lease
-def test_a_turn_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
+def test_the_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
     holder, begin = site.begin(FIRST), site.node.begin
 
     def late_and_lost(*arguments, **options):

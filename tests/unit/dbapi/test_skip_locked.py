@@ -38,7 +38,7 @@ def rows(connection: dbapi.Connection, sql: str, parameters: Any = ()) -> list[A
 
 
 def meanwhile(monkeypatch: pytest.MonkeyPatch, node: DirectNode, *statements: str) -> None:
-    """Have others commit these while the next transaction waits for its turn."""
+    """Have others commit these while the next transaction waits for the write lock."""
     begin = node.begin
 
     def wait(*arguments: Any, **options: Any) -> DirectSession:
@@ -105,7 +105,7 @@ def test_without_a_leader_it_says_so_instead_of_giving_no_rows(db: dbapi.Connect
         db.execute(NEXT)
 
 
-def test_who_finds_the_rows_gone_when_the_turn_comes_gives_the_lease_back(
+def test_who_finds_the_rows_gone_when_the_write_lock_comes_gives_the_lease_back(
     db: dbapi.Connection, node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With many workers and one job that is the rule; they hold up nobody, and are in conflict with nobody."""
@@ -118,7 +118,7 @@ def test_who_finds_the_rows_gone_when_the_turn_comes_gives_the_lease_back(
     db.execute("COMMIT")
 
 
-def test_who_finds_the_first_row_gone_when_the_turn_comes_has_the_next_one(
+def test_who_finds_the_first_row_gone_when_the_write_lock_comes_has_the_next_one(
     db: dbapi.Connection, node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db.execute("INSERT INTO job(id) VALUES (1), (2)")
@@ -187,7 +187,7 @@ def test_a_row_that_was_locked_and_is_another_ones_now_is_a_conflict(db: dbapi.C
     assert rows(db, "SELECT count(*) FROM job WHERE state = 'new'") == [(1,)]
 
 
-def test_a_turn_that_is_lost_during_the_look_is_taken_again(
+def test_the_write_lock_that_is_lost_during_the_look_is_taken_again(
     db: dbapi.Connection, node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether the lease is gone, or only what lay below was applied."""

@@ -234,7 +234,7 @@ def test_a_transaction_that_polls_for_a_mutex_lets_the_holder_release_it(
 
 @pytest.mark.parametrize("lease_timeout", [0.1])
 @pytest.mark.parametrize("key", ["n", "other"])
-def test_a_transaction_that_lost_its_turn_conflicts_only_if_its_answers_have_changed(
+def test_a_transaction_that_lost_the_write_lock_conflicts_only_if_its_answers_have_changed(
     cache: GroupCache, node: ProcessNode, elsewhere: Callable[..., Any], key: str
 ) -> None:
     cache.set("n", 1)

@@ -275,7 +275,7 @@ def test_whoever_loses_a_name_takes_another_that_fits(storage):
     assert (content(storage, "picture-1.png"), content(storage, name)) == (b"first", DATA)
 
 
-def test_a_rollback_leaves_the_file_and_the_upload_needs_no_turn_in_the_site(storage, database):
+def test_a_rollback_leaves_the_file_and_the_upload_needs_no_write_lock_in_the_site(storage, database):
     from ledger.models import Event
 
     with transaction.atomic():

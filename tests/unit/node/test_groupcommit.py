@@ -15,7 +15,7 @@ from tests.support.clocks import set_time
 
 
 class Node:
-    """A node with transactions that wait for their turn, a clock, and what it sent."""
+    """A node with transactions that wait for the write lock, a clock, and what it sent."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -40,7 +40,7 @@ def node() -> Node:
     return Node()
 
 
-def test_with_nobody_waiting_for_a_turn_a_commit_leaves_at_once(node: Node) -> None:
+def test_with_nobody_waiting_for_the_write_lock_a_commit_leaves_at_once(node: Node) -> None:
     attempt = node.attempt()
     assert not node.commits.add(attempt)
     assert node.sent == [[attempt]]

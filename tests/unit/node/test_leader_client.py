@@ -16,7 +16,7 @@ from django_raftsqlite.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.node.cluster.leader import Leader
 from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
-from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn, TurnDenied
+from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLock, WriteLockDenied
 from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
 from django_raftsqlite.node.cluster.staleness import Staleness
@@ -38,7 +38,7 @@ WALL = 1_700_000_000_000
 
 
 class Port:
-    """One member's host and consensus layer, reduced to what the core and the turns ask of them."""
+    """One member's host and consensus layer, reduced to what the core and the write locks ask of them."""
 
     term = payload_term = 0
     lineage = b""
@@ -70,7 +70,7 @@ class Port:
     def defer_lease(self, claim: bytes, index: int) -> None:
         self.cluster.calls.append(partial(self.cluster.cores[self.address].defer, claim, index))
 
-    def interrupt(self, turn: Turn) -> None:
+    def interrupt(self, write_lock: WriteLock) -> None:
         pass
 
     def awaited_by(self, peer: str) -> None:
@@ -145,18 +145,18 @@ class Cluster:
             for a in MEMBERS
         }
 
-    def take(self, address: str, what: str, *, nowait: bool = False) -> Turn:
-        """A transaction of a member queues for its turn."""
-        turn = Turn(f"node {address}", what, nowait=nowait)
-        self.turns[address].take(turn)
+    def take(self, address: str, what: str, *, nowait: bool = False) -> WriteLock:
+        """A transaction of a member queues for the write lock."""
+        write_lock = WriteLock(f"node {address}", what, nowait=nowait)
+        self.turns[address].take(write_lock)
         self.call()
-        return turn
+        return write_lock
 
-    def take_granted(self, address: str, what: str) -> Turn:
-        turn = self.take(address, what)
+    def take_granted(self, address: str, what: str) -> WriteLock:
+        write_lock = self.take(address, what)
         self.deliver()
-        assert isinstance(turn.wait(0), int)
-        return turn
+        assert isinstance(write_lock.wait(0), int)
+        return write_lock
 
     def call(self) -> None:
         while self.calls:
@@ -260,7 +260,7 @@ def test_an_entry_tells_its_leaders_clock_only_once_the_group_uses_the_protocol_
     assert len(cluster.log) == 2
 
 
-def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_its_turn_has_come() -> None:
+def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_the_write_lock_has_come() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster.submit("n1", cluster.request("n1", b"a"))
@@ -314,17 +314,17 @@ def test_ticks_are_wanted_while_somebody_waits_at_this_node_or_at_the_leader() -
 
     cluster.elect("n1")
     assert waits() == ""
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     assert waits() == "n2"
     cluster.deliver()
     assert waits() == "", "a lease that is held is nothing to wait for"
     cluster.take("n3", "second")
     cluster.deliver()
     assert waits() == "n1 n3"
-    cluster.turns["n2"].finish(turn)
+    cluster.turns["n2"].finish(write_lock)
     cluster.deliver()
     cluster.now += 1
-    cluster.cores["n2"].release(turn.claim)
+    cluster.cores["n2"].release(write_lock.claim)
     cluster.deliver()
     assert waits() == ""
     request = cluster.request("n2")
@@ -390,18 +390,18 @@ def test_the_lease_is_granted_from_the_last_index_of_the_log_on() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster.submit("n1", cluster.request("n1", b"before"))
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     cluster.deliver()
-    assert turn.wait(0) == 1
+    assert write_lock.wait(0) == 1
 
 
 def test_a_grant_that_comes_too_late_is_given_back() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     source, target, message = cluster.wire.popleft()
     cluster.receive(target, source, message)  # granted, on its way
-    cluster.turns["n2"].leave(turn)
+    cluster.turns["n2"].leave(write_lock)
     cluster.deliver()
     assert cluster.cores["n1"].leader.sequencer.holder is None
 
@@ -409,12 +409,12 @@ def test_a_grant_that_comes_too_late_is_given_back() -> None:
 def test_a_node_is_told_that_others_wait_and_gives_the_lease_back_when_its_transaction_is_over() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     cluster.deliver()
     cluster.submit("n3", cluster.request("n3", b"waits"))
     cluster.deliver()
     assert cluster.log == []
-    cluster.turns["n2"].finish(turn)
+    cluster.turns["n2"].finish(write_lock)
     cluster.deliver()
     assert cluster.payloads() == [[b"waits"]]
 
@@ -458,22 +458,22 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
         assert ("node.refused" in said) == nowait
 
 
-def send_commit(cluster: Cluster, address: str, turn: Turn) -> None:
-    """The author's thread has sent a COMMIT and ended its turn; the loop has not come to it yet."""
-    attempt = cluster.request(address, b"commit", lease=turn.claim)
+def send_commit(cluster: Cluster, address: str, write_lock: WriteLock) -> None:
+    """The author's thread has sent a COMMIT and ended the write lock; the loop has not come to it yet."""
+    attempt = cluster.request(address, b"commit", lease=write_lock.claim)
     cluster.calls.append(lambda: cluster.submit(address, attempt))
-    cluster.turns[address].finish(turn)
+    cluster.turns[address].finish(write_lock)
 
 
 def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent_under_it() -> None:
     """Else another node's transaction would come in between what was locked and its COMMIT."""
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.take("n3", "second")
     source, target, message = cluster.wire.popleft()
     cluster.receive(target, source, message)  # the leader asks n2
-    send_commit(cluster, "n2", turn)
+    send_commit(cluster, "n2", write_lock)
     while cluster.wire:
         source, target, message = cluster.wire.popleft()
         cluster.receive(target, source, message)
@@ -484,10 +484,10 @@ def test_a_lease_that_others_want_does_not_leave_before_the_commit_that_was_sent
 def test_a_lease_does_not_make_way_for_an_autocommit_write_before_the_commit_that_was_sent_under_it() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     write = cluster.request("n2", b"write")
     cluster.calls.append(lambda: cluster.submit("n2", write))
-    send_commit(cluster, "n2", turn)
+    send_commit(cluster, "n2", write_lock)
     cluster.deliver()
     cluster.commit_all()
     assert cluster.payloads() == [[b"commit"], [b"write"]]
@@ -500,7 +500,7 @@ def test_nowait_gets_a_lease_that_is_held_for_nothing_elsewhere_and_no_other() -
     refused = cluster.take("n3", "second", nowait=True)
     cluster.deliver()
     answer = refused.wait(0)
-    assert isinstance(answer, TurnDenied) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
+    assert isinstance(answer, WriteLockDenied) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
     cluster.turns["n2"].finish(first)
     third = cluster.take("n3", "third", nowait=True)
     cluster.deliver()
@@ -519,57 +519,57 @@ def test_who_waits_knows_who_is_at_work() -> None:
 def test_a_node_that_does_not_answer_loses_the_lease_while_others_wait() -> None:
     cluster = Cluster(lease_timeout=1.0)
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
     cluster.deliver()
     assert cluster.log == []
     cluster.let_pass(0.7)
-    assert turn.lost is None
+    assert write_lock.lost is None
     cluster.let_pass(0.15)
-    assert turn.lost is not None and "its holder was silent" in turn.lost
+    assert write_lock.lost is not None and "its holder was silent" in write_lock.lost
     assert cluster.payloads() == [[b"waits"]]
 
 
 def test_a_leader_that_stood_still_does_not_take_that_for_the_silence_of_the_holder() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
     cluster.let_pass(0.1)
     cluster.now += 2.0
     cluster.let_pass(0.1)
-    assert turn.lost is None
+    assert write_lock.lost is None
 
 
 def test_the_lease_of_a_test_database_stays_with_a_silent_node() -> None:
     cluster = Cluster(lease_timeout=None)
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
     cluster.let_pass(3.0)
-    assert turn.lost is None and cluster.log == []
+    assert write_lock.lost is None and cluster.log == []
 
 
 def test_a_node_that_answers_keeps_the_lease_for_a_transaction_at_work() -> None:
     cluster = Cluster(lease_timeout=1.0)
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
     cluster.deliver()
     cluster.let_pass(4.0, "n2")
-    assert turn.lost is None and cluster.log == []
+    assert write_lock.lost is None and cluster.log == []
 
 
 def test_commits_go_into_the_log_at_once_and_the_writes_behind_when_the_lease_is_back() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
+    write_lock = cluster.take_granted("n2", "first")
     cluster.submit("n3", cluster.request("n3", b"waits"))
-    cluster.submit("n2", cluster.request("n2", b"commit", lease=turn.claim))
+    cluster.submit("n2", cluster.request("n2", b"commit", lease=write_lock.claim))
     cluster.deliver()
     cluster.commit_all()
     assert cluster.payloads() == [[b"commit"]]
-    cluster.turns["n2"].finish(turn)
+    cluster.turns["n2"].finish(write_lock)
     cluster.deliver()
     assert cluster.payloads() == [[b"commit"], [b"waits"]]
 
@@ -578,8 +578,8 @@ def test_a_commit_that_outlived_its_leader_enters_the_log_again_although_the_lea
     """The first leader may have replicated it. Only apply knows, and its author gets apply's answer."""
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "first")
-    commit = cluster.request("n2", b"commit", lease=turn.claim)
+    write_lock = cluster.take_granted("n2", "first")
+    commit = cluster.request("n2", b"commit", lease=write_lock.claim)
     cluster.submit("n2", commit)
     cluster.wire.clear()  # the leader died with it, or after it was in the log
     cluster.leader, cluster.term = "n3", cluster.term + 1
@@ -654,13 +654,13 @@ def test_a_leader_that_may_have_been_deposed_grants_nothing() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster.ports["n1"].has_quorum_contact = False
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     cluster.deliver()
-    assert not turn.decided
+    assert not write_lock.decided
     cluster.ports["n1"].has_quorum_contact = True
     cluster.cores["n1"].tick()
     cluster.deliver()
-    assert turn.decided
+    assert write_lock.decided
 
 
 def test_a_leader_that_may_have_been_deposed_repeats_no_grant() -> None:
@@ -712,7 +712,7 @@ def test_a_lease_that_a_former_leader_granted_is_none() -> None:
     """Its word was on the way when the present one was asked, which may grant it to another."""
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take("n2", "first")
+    write_lock = cluster.take("n2", "first")
     (claim,) = cluster.wire
     cluster.wire.clear()
     cluster.receive("n1", "n2", claim[2])
@@ -721,22 +721,22 @@ def test_a_lease_that_a_former_leader_granted_is_none() -> None:
     cluster.wire.clear()
     cluster.elect("n3")
     cluster.receive("n2", "n1", granted[2])
-    assert not turn.decided
+    assert not write_lock.decided
     cluster.deliver()
-    assert turn.wait(0) == 0, "the present one has granted it"
+    assert write_lock.wait(0) == 0, "the present one has granted it"
 
 
 def test_a_leader_that_lost_its_office_forgets_the_queue_and_everybody_sends_again() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take("n1", "first")
+    write_lock = cluster.take("n1", "first")
     cluster.submit("n2", cluster.request("n2", b"queued"))
     cluster.deliver()
     assert cluster.log == []
     cluster.elect("n3")
     cluster.deliver()
     assert len(cluster.cores["n1"].leader.sequencer) == 0
-    cluster.turns["n1"].finish(turn)
+    cluster.turns["n1"].finish(write_lock)
     cluster.deliver()
     assert cluster.payloads() == [[b"queued"]]
 
@@ -896,14 +896,14 @@ def test_a_commit_that_outlived_its_host_enters_the_log_although_another_holds_t
 def test_the_same_request_from_two_connections_is_queued_once() -> None:
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n1", "at work")
+    write_lock = cluster.take_granted("n1", "at work")
     first = cluster.request("n2", b"x")
     again = cluster.attempt("n2", first.request)
     cluster.submit("n2", first)
     cluster.submit("n2", again)
     cluster.deliver()
     assert cluster.log == []
-    cluster.turns["n1"].finish(turn)
+    cluster.turns["n1"].finish(write_lock)
     cluster.deliver()
     assert cluster.payloads() == [[b"x"]]
 
@@ -926,7 +926,7 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
     barriers: list[int | None] = []
     core.submit(request)
     core.open_origin(opening)
-    turn = cluster.take("n2", "waits")
+    write_lock = cluster.take("n2", "waits")
     core.barrier(barriers.append)
     cluster.health["n2"].stop("bye")
     later = cluster.request("n2")
@@ -934,8 +934,8 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
     for latch in (request, opening, later):
         refused = latch.wait(0)
         assert isinstance(refused, RequestRefused) and refused.reason == "stopped"
-    lost = turn.wait(0)
-    assert isinstance(lost, TurnDenied) and lost.reason == "stopped" and barriers == [None]
+    lost = write_lock.wait(0)
+    assert isinstance(lost, WriteLockDenied) and lost.reason == "stopped" and barriers == [None]
 
 
 def test_an_origin_is_asked_for_until_it_is_open() -> None:
@@ -1061,11 +1061,11 @@ def test_the_parts_of_a_transaction_go_ahead_of_those_who_wait_and_its_lease_goe
     """And the leader knows that this is what they wait for, until the transaction itself has come."""
     cluster = Cluster()
     cluster.elect("n1")
-    turn = cluster.take_granted("n2", "UPDATE large")
+    write_lock = cluster.take_granted("n2", "UPDATE large")
     leader = cluster.cores["n1"].leader
     cluster.submit("n3", cluster.request("n3", b"waits"))
     whole = cluster.origins["n2"].create(
-        lambda *_: Encoded([b"one", b"two"], 6, bytes(32)), solo=False, lease=turn.claim
+        lambda *_: Encoded([b"one", b"two"], 6, bytes(32)), solo=False, lease=write_lock.claim
     )
     assert whole.kind is ItemKind.PARTED_TRANSACTION
     for number in range(2):
@@ -1083,7 +1083,7 @@ def test_the_parts_of_a_transaction_go_ahead_of_those_who_wait_and_its_lease_goe
     long = leader.long_commit()
     assert long is not None and long[0] == 1.0 and "UPDATE large" in long[1]
     cluster.submit("n2", cluster.attempt("n2", whole))
-    cluster.turns["n2"].finish(turn)
+    cluster.turns["n2"].finish(write_lock)
     cluster.deliver()
     cluster.commit_all()
     cluster.deliver()
@@ -1223,11 +1223,11 @@ def test_full_disks_refuse_a_new_request_but_none_that_may_be_committed_already(
 
 def test_a_claim_that_arrives_before_the_new_leader_is_told_of_its_election_is_served() -> None:
     cluster = Cluster()
-    turn = cluster.take("n2", "INSERT")
+    write_lock = cluster.take("n2", "INSERT")
     cluster.leader, cluster.term = "n1", 1
     cluster.ports["n1"].view = cluster.view_of("n1")
     cluster.cores["n2"].on_view(cluster.view_of("n2"))
     cluster.deliver()
     cluster.refresh()
     cluster.let_pass(1.0)
-    assert isinstance(turn.wait(0), int)
+    assert isinstance(write_lock.wait(0), int)

@@ -15,9 +15,9 @@ from django_raftsqlite.node.cluster.lease import (
     UNUSABLE_LEASE_SECONDS,
     Behind,
     LeaseQueue,
-    Turn,
-    TurnDenied,
-    take_turn,
+    WriteLock,
+    WriteLockDenied,
+    take_write_lock,
 )
 from django_raftsqlite.node.interfaces import Host
 from django_raftsqlite.node.threads import Applied
@@ -25,7 +25,7 @@ from tests.support.clocks import set_time
 
 
 class Leader(Host):
-    """What the turns say to the leader, and its answers."""
+    """What the write locks say to the leader, and its answers."""
 
     term = 1
 
@@ -46,8 +46,8 @@ class Leader(Host):
         return self.turns.granted(self.asked[-1], index, self.term)
 
 
-def turn(name: str, *, nowait: bool = False) -> Turn:
-    return Turn("node a, process 1", name, nowait=nowait)
+def write_lock(name: str, *, nowait: bool = False) -> WriteLock:
+    return WriteLock("node a, process 1", name, nowait=nowait)
 
 
 @pytest.fixture
@@ -55,8 +55,8 @@ def leader() -> Leader:
     return Leader()
 
 
-def test_the_first_asks_the_leader_and_has_its_turn_from_the_granted_index_on(leader: Leader) -> None:
-    first = turn("first")
+def test_the_first_asks_the_leader_and_has_the_write_lock_from_the_granted_index_on(leader: Leader) -> None:
+    first = write_lock("first")
     leader.turns.take(first)
     assert len(leader.asked) == 1 and not first.decided
     assert leader.grant(7)
@@ -65,7 +65,7 @@ def test_the_first_asks_the_leader_and_has_its_turn_from_the_granted_index_on(le
 
 
 def test_turns_are_in_order_of_arrival_without_a_word_to_the_leader(leader: Leader) -> None:
-    turns = [turn(name) for name in "abc"]
+    turns = [write_lock(name) for name in "abc"]
     for each in turns:
         leader.turns.take(each)
     leader.grant()
@@ -77,7 +77,7 @@ def test_turns_are_in_order_of_arrival_without_a_word_to_the_leader(leader: Lead
 
 
 def test_the_lease_stays_until_others_want_it(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     leader.turns.take(first)
     leader.grant()
     leader.turns.finish(first)
@@ -86,12 +86,12 @@ def test_the_lease_stays_until_others_want_it(leader: Leader) -> None:
     leader.turns.finish(second)
     assert not leader.turns.wanted_by_others(leader.asked[0], 10.0)
     assert leader.given_back == leader.asked, "nothing is at work: given back at once"
-    leader.turns.take(turn("third"))
+    leader.turns.take(write_lock("third"))
     assert len(leader.asked) == 2
 
 
 def test_when_others_wait_a_run_ends_after_its_time_and_the_rest_queues_again(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -105,7 +105,7 @@ def test_when_others_wait_a_run_ends_after_its_time_and_the_rest_queues_again(le
 
 def test_for_locks_a_transaction_goes_on_and_the_lease_leaves_with_the_last_one(leader: Leader) -> None:
     """Nobody counts as waiting, so nobody loses his turn because he is idle."""
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -118,7 +118,7 @@ def test_for_locks_a_transaction_goes_on_and_the_lease_leaves_with_the_last_one(
 
 
 def test_within_its_time_a_run_goes_on(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -130,7 +130,7 @@ def test_within_its_time_a_run_goes_on(leader: Leader) -> None:
 
 
 def test_a_lease_under_which_nothing_is_at_work_makes_way_for_the_nodes_own_autocommit_writes(leader: Leader) -> None:
-    first = turn("first")
+    first = write_lock("first")
     leader.turns.take(first)
     leader.grant()
     leader.turns.spare()
@@ -142,7 +142,7 @@ def test_a_lease_under_which_nothing_is_at_work_makes_way_for_the_nodes_own_auto
 
 
 def test_who_gives_up_waiting_is_told_who_was_in_the_way(leader: Leader) -> None:
-    first, second = turn("UPDATE the_first"), turn("second")
+    first, second = write_lock("UPDATE the_first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -152,7 +152,7 @@ def test_who_gives_up_waiting_is_told_who_was_in_the_way(leader: Leader) -> None
 
 
 def test_a_holder_elsewhere_is_named_too_and_the_claim_of_the_last_who_waits_is_withdrawn(leader: Leader) -> None:
-    first = turn("first")
+    first = write_lock("first")
     leader.turns.take(first)
     leader.turns.held("node b, process 2: DELETE")
     assert "node b, process 2: DELETE" in leader.turns.leave(first)
@@ -160,8 +160,8 @@ def test_a_holder_elsewhere_is_named_too_and_the_claim_of_the_last_who_waits_is_
     assert not leader.grant(), "a grant that comes too late is not wanted"
 
 
-def test_a_turn_whose_waiter_has_gone_is_passed_over(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+def test_the_write_lock_whose_waiter_has_gone_is_passed_over(leader: Leader) -> None:
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     assert first.wait(0) is None
@@ -170,22 +170,22 @@ def test_a_turn_whose_waiter_has_gone_is_passed_over(leader: Leader) -> None:
 
 
 def test_nowait_fails_at_once_while_another_is_at_work_or_waits(leader: Leader) -> None:
-    leader.turns.take(turn("UPDATE the_first"))
+    leader.turns.take(write_lock("UPDATE the_first"))
     with pytest.raises(LeaseTimeout, match=r"NOWAIT.*UPDATE the_first"):
-        leader.turns.take(turn("second", nowait=True))
+        leader.turns.take(write_lock("second", nowait=True))
 
 
 def test_nowait_fails_when_the_leader_says_that_the_lease_is_taken(leader: Leader) -> None:
-    first = turn("first", nowait=True)
+    first = write_lock("first", nowait=True)
     leader.turns.take(first)
     assert leader.nowait == [True]
     leader.turns.refused(leader.asked[0], "locked", "held by somebody")
     answer = first.wait(0)
-    assert isinstance(answer, TurnDenied) and answer.reason == "locked" and "held by somebody" in str(answer)
+    assert isinstance(answer, WriteLockDenied) and answer.reason == "locked" and "held by somebody" in str(answer)
 
 
 def test_one_that_waits_is_not_refused_with_the_nowait_before_it(leader: Leader) -> None:
-    first, second = turn("first", nowait=True), turn("second")
+    first, second = write_lock("first", nowait=True), write_lock("second")
     leader.turns.take(first)
     leader.turns.take(second)
     leader.turns.refused(leader.asked[0], "locked", "held by somebody")
@@ -198,7 +198,7 @@ def test_one_that_waits_is_not_refused_with_the_nowait_before_it(leader: Leader)
 def test_a_lease_that_was_taken_away_is_lost_for_its_holder_and_asked_for_again_for_the_others(
     leader: Leader,
 ) -> None:
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -211,8 +211,8 @@ def test_a_lease_that_was_taken_away_is_lost_for_its_holder_and_asked_for_again_
     assert leader.turns.holder is second, "the end of one who lost his turn is nobody else's"
 
 
-def test_a_new_leader_is_asked_again_before_the_next_turn_but_the_running_one_goes_on(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+def test_a_new_leader_is_asked_again_before_the_next_write_lock_but_the_running_one_goes_on(leader: Leader) -> None:
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -225,17 +225,17 @@ def test_a_new_leader_is_asked_again_before_the_next_turn_but_the_running_one_go
 
 
 def test_with_nothing_at_work_a_new_leader_is_not_asked(leader: Leader) -> None:
-    first = turn("first")
+    first = write_lock("first")
     leader.turns.take(first)
     leader.grant()
     leader.turns.finish(first)
     assert not leader.turns.unsure()
-    leader.turns.take(turn("second"))
+    leader.turns.take(write_lock("second"))
     assert len(leader.asked) == 2
 
 
 def test_an_idle_holder_is_passed_over(leader: Leader) -> None:
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
     leader.grant()
@@ -244,17 +244,17 @@ def test_an_idle_holder_is_passed_over(leader: Leader) -> None:
 
 
 def test_when_the_node_has_failed_nobody_waits_on(leader: Leader) -> None:
-    waiting = [turn("first"), turn("second")]
+    waiting = [write_lock("first"), write_lock("second")]
     for each in waiting:
         leader.turns.take(each)
     leader.turns.refused(leader.asked[0], "failed", "its disk is full")
     answers = [each.wait(0) for each in waiting]
-    assert all(isinstance(answer, TurnDenied) and answer.reason == "failed" for answer in answers)
+    assert all(isinstance(answer, WriteLockDenied) and answer.reason == "failed" for answer in answers)
 
 
-def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[Turn, Turn]:
+def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[WriteLock, WriteLock]:
     """Of two turns, the first was granted from index 7 on, and has not begun."""
-    first, second = turn("first"), turn("second")
+    first, second = write_lock("first"), write_lock("second")
     leader.turns.take(first)
     leader.turns.take(second)
     leader.grant(7)
@@ -268,7 +268,7 @@ def test_what_a_deposed_leader_granted_is_not_begun_with(leader: Leader) -> None
     first, second = granted_by_a_leader_that_was_deposed(leader)
     assert not leader.turns.begin(first, 7)
     assert leader.turns.holder is None and first.wait(0) is None
-    first = turn("first again")
+    first = write_lock("first again")
     leader.turns.take(first)
     assert leader.turns.unsure(), "the next leader is asked for it"
     leader.grant(9)
@@ -276,7 +276,9 @@ def test_what_a_deposed_leader_granted_is_not_begun_with(leader: Leader) -> None
     assert leader.turns.begin(second, 9)
 
 
-def test_a_turn_that_waits_again_keeps_its_place_and_begins_with_what_the_next_leader_grants(leader: Leader) -> None:
+def test_the_write_lock_that_waits_again_keeps_its_place_and_begins_with_what_the_next_leader_grants(
+    leader: Leader,
+) -> None:
     first, second = granted_by_a_leader_that_was_deposed(leader)
     assert leader.turns.unsure()
     leader.grant(9)
@@ -339,21 +341,21 @@ class Waits(Applied):
         return self.index >= index
 
 
-def test_a_node_that_has_applied_up_to_the_lease_has_its_turn_at_once() -> None:
+def test_a_node_that_has_applied_up_to_the_lease_has_the_write_lock_at_once() -> None:
     leader = PromptLeader([7])
     applied = Waits(7, leader)
-    mine = turn("first")
-    assert take_turn(leader.turns, mine, applied, lambda: FOREVER) == 7
+    mine = write_lock("first")
+    assert take_write_lock(leader.turns, mine, applied, lambda: FOREVER) == 7
     assert leader.turns.holder is mine and leader.deferred == [] and applied.waits == []
 
 
 def test_each_time_the_lease_is_deferred_the_node_may_take_twice_as_long() -> None:
-    """So it has its turn in the end, however fast the others write."""
+    """So it has the write lock in the end, however fast the others write."""
     set_time(LeaseQueue, monotonic=lambda: 0.0)
     leader = PromptLeader([8, 9, 10, 7])
     applied = Waits(7, leader)
-    mine = turn("first")
-    assert take_turn(leader.turns, mine, applied, lambda: FOREVER) == 7
+    mine = write_lock("first")
+    assert take_write_lock(leader.turns, mine, applied, lambda: FOREVER) == 7
     assert leader.deferred == [8, 9, 10] and leader.turns.holder is mine
     assert applied.waits == [UNUSABLE_LEASE_SECONDS * 2**n for n in range(3)]
 
@@ -362,13 +364,13 @@ def test_nothing_is_lent_when_nobody_wants_it() -> None:
     leader, applied = PromptLeader([8], contested=False), Applied(7)
     ends = iter([FOREVER] + [UNUSABLE_LEASE_SECONDS / 10] * 20)
     with pytest.raises(Behind):
-        take_turn(leader.turns, turn("first"), applied, lambda: next(ends, 0.0))
+        take_write_lock(leader.turns, write_lock("first"), applied, lambda: next(ends, 0.0))
     assert leader.deferred == [] and next(ends, None) is None, "it waited for as long as it could"
 
 
-def test_a_turn_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None:
+def test_the_write_lock_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None:
     turns = leader.turns
-    assert take_turn(turns, turn("first"), Applied(7), lambda: 0.0) is None
+    assert take_write_lock(turns, write_lock("first"), Applied(7), lambda: 0.0) is None
     turns.refused(leader.asked[0], "failed", "its disk is full")
 
     class Refusing(Host):
@@ -376,8 +378,8 @@ def test_a_turn_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None
             threading.Thread(target=lambda: refusing.refused(claim, "failed", "its disk is full")).start()
 
     refusing = LeaseQueue(Refusing())
-    lost = take_turn(refusing, turn("first"), Applied(7), lambda: FOREVER)
-    assert isinstance(lost, TurnDenied) and lost.reason == "failed"
+    lost = take_write_lock(refusing, write_lock("first"), Applied(7), lambda: FOREVER)
+    assert isinstance(lost, WriteLockDenied) and lost.reason == "failed"
 
 
 def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() -> None:
@@ -385,7 +387,7 @@ def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() 
     over = threading.Event()
     leader.defer_lease = lambda _claim, _index: over.set()
     with pytest.raises(Behind):
-        take_turn(leader.turns, turn("first"), applied, lambda: 0.0 if over.is_set() else FOREVER)
+        take_write_lock(leader.turns, write_lock("first"), applied, lambda: 0.0 if over.is_set() else FOREVER)
 
 
 @pytest.mark.parametrize(("run", "oldest"), [(0.05, 10.0), (0.0, 40.0), (float("inf"), float("inf"))])
@@ -394,7 +396,7 @@ def test_writers_that_are_announced_with_the_grant_may_be_as_old_as_the_claim(
 ) -> None:
     monkeypatch.setattr("django_raftsqlite.node.cluster.lease.monotonic", lambda: now)
     now = 10.0
-    leader.turns.take(first := turn("first"))
+    leader.turns.take(first := write_lock("first"))
     now = 40.0
     leader.grant()
     leader.turns.wanted_by_others(leader.asked[-1], run)

@@ -12,7 +12,7 @@ import pytest
 
 from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
 from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
-from django_raftsqlite.node.cluster.lease import Turn
+from django_raftsqlite.node.cluster.lease import WriteLock
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import (
@@ -41,28 +41,28 @@ class Arbiter:
         self.replica.done("INSERT INTO t VALUES (1)")
         self.arbiter = WriterArbiter(SpeculativeConnection(path, self.replica.registrars, durable=False))
 
-    def begin(self) -> tuple[Turn, Base]:
-        turn = Turn("node", "test")
-        return turn, self.arbiter.enter(turn, {}, NOBODY_WAITS)
+    def begin(self) -> tuple[WriteLock, Base]:
+        write_lock = WriteLock("node", "test")
+        return write_lock, self.arbiter.enter(write_lock, {}, NOBODY_WAITS)
 
-    def run(self, turn: Turn, sql: str) -> Result:
-        (ran,), _ = self.arbiter.execute(turn, [statement(sql)])
+    def run(self, write_lock: WriteLock, sql: str) -> Result:
+        (ran,), _ = self.arbiter.execute(write_lock, [statement(sql)])
         assert isinstance(ran, Result)
         return ran
 
-    def commit(self, turn: Turn, base: Base, sql: str) -> Request:
-        """Run a statement, and send it as this turn's COMMIT."""
-        sent = statement(sql)._replace(expect=result_digest(0, self.run(turn, sql)))
+    def commit(self, write_lock: WriteLock, base: Base, sql: str) -> Request:
+        """Run a statement, and send it as this write lock's COMMIT."""
+        sent = statement(sql)._replace(expect=result_digest(0, self.run(write_lock, sql)))
         self.replica.sequence += 1
         request_id = RequestId(ORIGIN, self.replica.sequence)
         payload = encode_transaction(Transaction(request_id, 1, (sent,), base, {}, False))
         request = Request(request_id, payload, solo=False, lease=b"claim")
-        self.arbiter.commits(turn, request)
+        self.arbiter.commits(write_lock, request)
         return request
 
     def commit_next(self, sql: str) -> Request:
-        turn, base = self.begin()
-        return self.commit(turn, base, sql)
+        write_lock, base = self.begin()
+        return self.commit(write_lock, base, sql)
 
     def apply(self, *items: Item) -> None:
         with self.arbiter.apply() as settled:
@@ -90,8 +90,8 @@ def arbiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Arbiter
 def test_a_transaction_sees_what_is_being_committed_and_is_based_on_the_last_of_it(arbiter: Arbiter) -> None:
     arbiter.commit_next("UPDATE t SET x = x + 1")
     second = arbiter.commit_next("UPDATE t SET x = x * 10")
-    turn, base = arbiter.begin()
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(20,)]
+    write_lock, base = arbiter.begin()
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(20,)]
     state = arbiter.replica.machine.base
     assert base == Base(state.lineage, state.version + 2, second.id.to_bytes())
 
@@ -100,13 +100,13 @@ def test_when_the_first_is_applied_what_lies_on_it_is_run_again(arbiter: Arbiter
     """Rolled back, and run again below the transaction at work, which sees the same as before under the same base."""
     first = arbiter.commit_next("UPDATE t SET x = x + 1")
     second = arbiter.commit_next("UPDATE t SET x = x * 10")
-    turn, base = arbiter.begin()
+    write_lock, base = arbiter.begin()
     arbiter.applied(first)
     with pytest.raises(Moved):
-        arbiter.run(turn, "SELECT x FROM t")
-    assert arbiter.arbiter.enter(turn, {}, NOBODY_WAITS) == base
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(20,)]
-    third = arbiter.commit(turn, base, "UPDATE t SET x = x + 5")
+        arbiter.run(write_lock, "SELECT x FROM t")
+    assert arbiter.arbiter.enter(write_lock, {}, NOBODY_WAITS) == base
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(20,)]
+    third = arbiter.commit(write_lock, base, "UPDATE t SET x = x + 5")
     arbiter.applied(second)
     arbiter.applied(third)
     assert arbiter.replica.rows("SELECT x FROM t") == [(25,)]
@@ -119,17 +119,17 @@ def test_nothing_is_based_on_what_gives_another_answer_when_it_is_run_again(arbi
     with pytest.raises(LeaseLost, match="still being committed"):
         arbiter.begin()
     arbiter.applied(request)
-    turn, base = arbiter.begin()
+    write_lock, base = arbiter.begin()
     assert base == arbiter.replica.machine.base
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(50,)]
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(50,)]
 
 
 def test_nothing_is_based_on_a_transaction_whose_author_gave_up(arbiter: Arbiter) -> None:
     request = arbiter.commit_next("UPDATE t SET x = x + 1")
     arbiter.arbiter.forget(request.id)
-    turn, base = arbiter.begin()
+    write_lock, base = arbiter.begin()
     assert base == arbiter.replica.machine.base
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(1,)]
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(1,)]
 
 
 def test_what_lies_on_a_transaction_that_failed_is_gone_with_it(arbiter: Arbiter) -> None:
@@ -138,9 +138,9 @@ def test_what_lies_on_a_transaction_that_failed_is_gone_with_it(arbiter: Arbiter
     arbiter.commit_next("UPDATE t SET x = x * 10")
     arbiter.apply(arbiter.replica.next("UPDATE t SET x = 50", low_water=1))
     arbiter.applied(first)
-    turn, base = arbiter.begin()
+    write_lock, base = arbiter.begin()
     assert base == arbiter.replica.machine.base
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(50,)]
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(50,)]
 
 
 @pytest.mark.parametrize("sql", ["CREATE TABLE u (x)", f"UPDATE t SET x = '{'x' * 70_000}'"], ids=["schema", "large"])
@@ -158,14 +158,14 @@ def test_only_so_many_lie_below(arbiter: Arbiter) -> None:
     with pytest.raises(LeaseLost, match="still being committed"):
         arbiter.begin()
     arbiter.applied(requests[0])
-    turn, _ = arbiter.begin()
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(MAX_PENDING_COMMITS + 1,)]
+    write_lock, _ = arbiter.begin()
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(MAX_PENDING_COMMITS + 1,)]
 
 
 def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(arbiter: Arbiter) -> None:
     """Unlike one that was interrupted for apply, or for nothing."""
-    turn, _ = arbiter.begin()
-    turn.timer.stay(LockTimeouts(wanted=0.0))
+    write_lock, _ = arbiter.begin()
+    write_lock.timer.stay(LockTimeouts(wanted=0.0))
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
     over = threading.Event()
 
@@ -176,7 +176,7 @@ def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(arbiter: A
     thread = threading.Thread(target=limit)
     thread.start()
     try:
-        (error,), goes_on = arbiter.arbiter.execute(turn, [statement(endless), statement("SELECT 1")])
+        (error,), goes_on = arbiter.arbiter.execute(write_lock, [statement(endless), statement("SELECT 1")])
     finally:
         over.set()
         thread.join()
@@ -184,6 +184,6 @@ def test_a_statement_that_has_had_its_time_fails_and_is_not_run_again(arbiter: A
     assert error.code == apsw.SQLITE_INTERRUPT
     assert "other writers" in error.message
     assert not goes_on
-    arbiter.arbiter.leave(turn)
-    turn, _ = arbiter.begin()
-    assert arbiter.run(turn, "SELECT x FROM t").rows == [(1,)]
+    arbiter.arbiter.leave(write_lock)
+    write_lock, _ = arbiter.begin()
+    assert arbiter.run(write_lock, "SELECT x FROM t").rows == [(1,)]

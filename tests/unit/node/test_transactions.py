@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from django_raftsqlite.node.api import Author, Ended, Moved
-from django_raftsqlite.node.cluster.lease import LeaseQueue, Turn
+from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLock
 from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
 from django_raftsqlite.node.interfaces import Host
 from django_raftsqlite.node.rows.lock_client import LockClient
@@ -23,8 +23,8 @@ def transactions(turns: LeaseQueue) -> Transactions:
     return Transactions(turns, LockClient(Mock()), list)
 
 
-def session(name: str = "a") -> Turn:
-    return Turn("process 1", "UPDATE t SET a = 1", author=Author(name, 1, "main", 2.0))
+def session(name: str = "a") -> WriteLock:
+    return WriteLock("process 1", "UPDATE t SET a = 1", author=Author(name, 1, "main", 2.0))
 
 
 def test_one_that_is_ended_between_two_sessions_is_not_begun_again(transactions: Transactions) -> None:
@@ -42,31 +42,31 @@ def test_one_that_is_ended_between_two_sessions_is_not_begun_again(transactions:
 def test_one_whose_commit_is_on_its_way_is_not_ended_unless_that_was_not_sent(
     transactions: Transactions, turns: LeaseQueue
 ) -> None:
-    turn = session()
-    transactions.begin(turn)
+    write_lock = session()
+    transactions.begin(write_lock)
 
     def end() -> bool:
         answer = transactions.end("a", "somebody")
         assert answer is not None
         return answer.done
 
-    with pytest.raises(Moved), turns.committing(turn):
+    with pytest.raises(Moved), turns.committing(write_lock):
         assert not end()
         raise Moved
-    with turns.committing(turn):
+    with turns.committing(write_lock):
         pass
     assert not end()
-    turn.committing = False
+    write_lock.committing = False
     assert end()
-    with pytest.raises(Ended), turns.committing(turn):
+    with pytest.raises(Ended), turns.committing(write_lock):
         pass
 
 
 def test_the_latest_outcomes_are_remembered(transactions: Transactions) -> None:
     for number in range(REMEMBERED + 1):
-        turn = session(str(number))
-        transactions.begin(turn)
-        transactions.over(turn, COMMITTED)
+        write_lock = session(str(number))
+        transactions.begin(write_lock)
+        transactions.over(write_lock, COMMITTED)
     assert transactions.end("0", "somebody") is None
     answer = transactions.end("1", "somebody")
     assert answer is not None and answer == (False, "the transaction 1 is committed: it cannot be ended")

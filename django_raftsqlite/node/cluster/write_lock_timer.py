@@ -1,4 +1,4 @@
-"""The timers of a turn: how long its transaction has worked and idled, and when it should let others pass."""
+"""The timers of the write lock: how long its transaction has worked and idled, and when it should let others pass."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ PINNING_FACTOR = 20
 """How many times as long as its statements ran a transaction may take to write its ids into them."""
 
 
-class TurnTimer:
-    """The timers of one turn. Only this class writes them, and any thread may read them.
+class WriteLockTimer:
+    """The timers of one write lock. Only this class writes them, and any thread may read them.
 
     Points in time are monotonic seconds. The transaction's thread reports its work:
 
-    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the turn is about to end so.
+    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the write lock is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
     - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on the speculative
       connection.
@@ -84,17 +84,17 @@ class TurnTimer:
         return self.urgency
 
     def stay(self, timeouts: LockTimeouts) -> None:
-        """Record that the transaction continues its turn, with these limits."""
+        """Record that the transaction continues the write lock, with these limits."""
         self.timeouts, self.urgency, self.yields = timeouts, Urgency.NONE, False
 
     # ---- the lease queue
 
     def start(self) -> None:
-        """Record that the turn is granted."""
+        """Record that the write lock is granted."""
         self.used = monotonic()
 
     def others_wait(self, oldest: float) -> None:
-        """Record that others wait for the turn, perhaps since the time ``oldest``."""
+        """Record that others wait for the write lock, perhaps since the time ``oldest``."""
         self._wanted_since = min(self._wanted_since, monotonic())
         self.oldest_waiter = min(self.oldest_waiter, oldest)
 
@@ -105,7 +105,7 @@ class TurnTimer:
     def ask_if_due(self, now: float, lease_timeout: float, closes: float) -> float:
         """Return the time at which to ask the transaction to yield. If that has come, record the request.
 
-        ``closes`` is the time by which the host must end all turns.
+        ``closes`` is the time by which the host must end all write locks.
         """
         blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
         working = self.busy or not self.ran or self.yields
@@ -117,7 +117,7 @@ class TurnTimer:
         return due
 
     def limit(self, lease_timeout: float, closes: float) -> float:
-        """Return the time at which the idle transaction must give up its turn, even if it then conflicts."""
+        """Return the time at which the idle transaction must give up the write lock, even if it then conflicts."""
         idle = max(lease_timeout, self.timeouts.idle)
         if self.timeouts.yields >= Yields.SOON:
             idle += self._pause
@@ -138,7 +138,7 @@ class TurnTimer:
 
     @property
     def _pause(self) -> float:
-        """The idle time after which the transaction should give up its turn for waiting writers.
+        """The idle time after which the transaction should give up the write lock for waiting writers.
 
         To continue later, the transaction must run its statements again. The value is at least twice the time that
         this takes, so a transaction spends at most half as long repeating statements as it spends idle.

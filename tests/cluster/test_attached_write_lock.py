@@ -29,7 +29,7 @@ def attached(trio):
         yield node
 
 
-def test_an_attached_transaction_yields_for_another_node_and_keeps_the_turn_once_it_locks(trio, attached):
+def test_an_attached_transaction_yields_for_another_node_and_keeps_the_write_lock_once_it_locks(trio, attached):
     leader = trio.nodes[trio.leader()]
     with closing(dbapi.connect(attached.config, node=attached)) as connection:
         connection.execute("BEGIN CONCURRENT")
