@@ -94,8 +94,8 @@ def awaits_founders(alias: str, status: NodeStatus) -> bool:
 
     It does not count for readiness, or the rolling deploy that adds it would stop at its first machine.
     """
-    founding = not has_begun(status) and not status.get("waiting_to_join") and status["role"] != "failed"
-    return founding and followed_by(alias) is not None
+    bootstrapping = not has_begun(status) and not status.get("waiting_to_join") and status["role"] != "failed"
+    return bootstrapping and followed_by(alias) is not None
 
 
 def votes(member: MemberStatus) -> bool:

@@ -1,7 +1,7 @@
 """``follows`` and ``port_offset``: a further group that lives on the machines of another one.
 
 The *first* group is the one that is followed. A follower has its own log, leader and file. It takes its address, its
-credentials and its founders from the first group.
+credentials and its initial members from the first group.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def read_follows(given: Given, databases: Databases) -> str | None:
 
 
 def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, databases: Databases) -> NodeConfig:
-    """Return ``node`` with the address, the credentials and the founders that come from the ``first`` group."""
+    """Return ``node`` with the address, the credentials and the members that come from the ``first`` group."""
     offset = _read_offset(given, follows, databases)
     try:
         address = shifted(first.address, offset)
@@ -174,8 +174,9 @@ def _options(alias: str, databases: Databases) -> Mapping[str, Any]:
 class FirstGroup:
     """A :class:`~..node.api.Discovery` that asks this machine's node of the first group who its members are.
 
-    The settings would not do: ``peers`` still names founders that were replaced long ago. As with founders from DNS
-    (ADR 11), a group begins only when all founders have recorded the same list, and an existing group comes first.
+    The settings would not do: ``peers`` still names initial members that were replaced long ago. As with initial
+    members from DNS (ADR 11), a group begins only when all initial members have recorded the same list, and an
+    existing group comes first.
     """
 
     alias: str
@@ -188,7 +189,7 @@ class FirstGroup:
 
     def look(self) -> Named:
         """Return whom to ask for admission, and whether they may found the group. Raises OperationalError."""
-        return founders_of(hosted_status(self.config) or open_node(self.config).status(), self.offset)
+        return initial_members_of(hosted_status(self.config) or open_node(self.config).status(), self.offset)
 
     def leader(self) -> str | None:
         """Return the follower's address on the machine that leads the first cluster, if this machine reaches it.
@@ -201,11 +202,11 @@ class FirstGroup:
         return shifted(status["leader"], self.offset)
 
 
-def founders_of(first: NodeStatus, offset: int) -> Named:
+def initial_members_of(first: NodeStatus, offset: int) -> Named:
     """Return the follower's members, by the status of this machine's node of the ``first`` group.
 
-    Newcomers count as founders: after a recovery, the only voter must not begin a group without the other machines,
-    one of which may have the follower's data.
+    Newcomers count as initial members: after a recovery, the only voter must not begin a group without the other
+    machines, one of which may have the follower's data.
     """
     members = [member for member in first["members"] if member["role"] != "learner"]
     addresses = frozenset(shifted(member["address"], offset) for member in members)

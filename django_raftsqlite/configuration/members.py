@@ -13,7 +13,7 @@ LOCALHOST = "localhost"
 
 
 def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
-    """Return this node's address and the group's founders (none if it joins, or looks them up)."""
+    """Return this node's address and the group's initial members (none if it joins, or looks them up)."""
     node, peers, join = given.option("node"), given.option("peers"), given.option("join")
     if node is None:
         if peers is not None or join is not None:

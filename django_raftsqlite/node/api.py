@@ -109,7 +109,7 @@ class NodeConfig:
     ``name``, ``mode``
         The path of the SQLite file; the mode of all files and the socket.
     ``address``, ``peers``
-        The node's identity, as "host:port"; all founding voters, including this node. A single-node cluster has
+        The node's identity, as "host:port"; all initial voters, including this node. A single-node cluster has
         ``peers == (address,)``.
     ``join``, ``learner``, ``readmit``
         A node that joins later has no peers, and requests admission from an address in ``join``, as a learner or a
@@ -155,7 +155,7 @@ class NodeConfig:
         Whether the database holds a cache. Other machines may read a cache entry right after the write, so entries
         are applied without delay, and a write waits until the nearby members have applied it.
     ``founding_delay``
-        How long a sole founder with an empty log listens for an existing cluster before creating a new one.
+        How long a sole initial member with an empty log listens for an existing cluster before creating a new one.
     """
 
     name: Path
@@ -710,7 +710,7 @@ class Backend(Protocol):
     def require_content(self, *, timeout: float) -> None:
         """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
 
-        Unlike :meth:`permit_reads`, this gives up early if no leader appears, as when other founders have not
+        Unlike :meth:`permit_reads`, this gives up early if no leader appears, as when other initial members have not
         started.
         """
 

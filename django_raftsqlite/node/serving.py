@@ -193,7 +193,7 @@ class Serving(Part):
         """Wait until a new node has caught up with its cluster for the first time. Raises Unavailable.
 
         ``left`` returns the remaining seconds. Without ``await_leader``, the wait ends early if no leader appears.
-        With it, the wait continues, because the other founders may still be starting.
+        With it, the wait continues, because the other initial members may still be starting.
         """
         gate = self._start_gate
         if self._note.new and not gate.wait(

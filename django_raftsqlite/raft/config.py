@@ -19,7 +19,7 @@ class RaftConfig:
     ``address``
         The member's address ("host:port").
     ``peers``, ``join``, ``learner``
-        ``peers`` are the cluster's founding voters, including this member. A node that joins later has no ``peers``,
+        ``peers`` are the cluster's initial voters, including this member. A node that joins later has no ``peers``,
         and requests admission from an address in ``join``, as a permanent ``learner`` or as a future voter. All three
         settings matter only until the log contains the members.
     ``readmit``
@@ -40,10 +40,10 @@ class RaftConfig:
         The latest index at which the database received content from outside the log, as in a restore; 0 if never.
     ``seeks``
         Whether the members are discovered while the node runs (:meth:`~.driver.RaftDriver.meet`) instead of named in
-        the settings. Such a cluster elects the first leader when all founders are present.
+        the settings. Such a cluster elects the first leader when all initial members are present.
     ``founding_delay``
-        Seconds for which a sole founder with an empty log waits to be contacted by an existing cluster, in case it
-        has lost its disk, before founding a new cluster.
+        Seconds for which a sole initial member with an empty log waits to be contacted by an existing cluster, in
+        case it has lost its disk, before bootstrapping a new cluster.
     ``linger``
         Seconds by which a leader may delay non-urgent messages in a burst of writes; see
         :class:`~.engine.progress.Pace`.

@@ -615,7 +615,7 @@ class RaftDriver:
         replica = self._replica
         parted = parting(self._log, peer_marks)
         if parted is None and replica is not None and here.cluster == there.cluster:
-            replica.founding.note_peer_log_end(there.source, *log_end(peer_marks))
+            replica.bootstrapping.note_peer_log_end(there.source, *log_end(peer_marks))
             parted = replica.note_peer_commit(there.source, *newest)
         if parted is not None:
             yield Difference(

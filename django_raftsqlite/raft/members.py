@@ -66,7 +66,7 @@ class Member:
 
 @dataclass(frozen=True)
 class Members:
-    """One configuration of the cluster. ``index`` is the log entry that introduced it, or 1 for the founders.
+    """One configuration of the cluster. ``index`` is the log entry that introduced it, or 1 for the initial members.
 
     Consecutive configurations differ by at most one voter, so that any majority of the old one overlaps any majority
     of the new one (Raft thesis section 4.1). Addresses are unique and sorted.
@@ -79,7 +79,7 @@ class Members:
     read_lease_ms: int = 0
 
     @classmethod
-    def founders(cls, addresses: Collection[str]) -> Members:
+    def initial_members(cls, addresses: Collection[str]) -> Members:
         """Return a new cluster's first configuration, in which all addresses are voters and no id is known yet."""
         return cls(1, tuple(Member(address, Role.VOTER) for address in sorted(addresses)))
 
@@ -99,8 +99,8 @@ class Members:
         return frozenset(member.address for member in self.all if member.role is Role.VOTER)
 
     @cached_property
-    def founding(self) -> bool:
-        """Whether this is still the founders' initial configuration, in which no member's id is recorded yet."""
+    def bootstrapping(self) -> bool:
+        """Whether this is still the initial configuration, in which no member's id is recorded yet."""
         return not any(member.id for member in self.all)
 
     def __iter__(self) -> Iterator[Member]:
@@ -127,7 +127,7 @@ class Members:
         member = self.by_address.get(address)
         if member is None:
             return False
-        return member.id == member_id or (not member.id and (self.founding or member.role is not Role.VOTER))
+        return member.id == member_id or (not member.id and (self.bootstrapping or member.role is not Role.VOTER))
 
     # Changes. Each method returns a new configuration.
 

@@ -302,9 +302,9 @@ def test_m2_a_configuration_that_is_not_committed_goes_with_its_entry(tmp_path: 
 def test_the_log_keeps_the_configuration_that_is_in_force_where_it_begins(tmp_path: Path) -> None:
     log = RaftLog(tmp_path / "log", durable=False)
     log.add(b"\x01", 1, 0)
-    log.found(Members.founders("abc"))
+    log.found(Members.initial_members("abc"))
     for index in range(2, 30):
-        changed = Members.founders("abc" + chr(99 + index // 10)) if index % 10 == 0 else None
+        changed = Members.initial_members("abc" + chr(99 + index // 10)) if index % 10 == 0 else None
         log.add(b"\x00x" if changed is None else b"\x10" + changed.encode(), index, 1)
     log.setRaftCommitIndex(29)
     log.compact(15)
@@ -459,10 +459,10 @@ def test_who_is_admitted_is_not_sent_away_in_a_session_that_began_before(tmp_pat
 @pytest.mark.parametrize(
     ("seeks", "stale", "asks"), [(True, False, True), (True, True, False), (False, False, False)]
 )
-def test_a_founder_that_was_looked_up_asks_to_join_when_it_meets_a_group_that_has_begun(
+def test_an_initial_member_that_was_looked_up_asks_to_join_when_it_meets_a_group_that_has_begun(
     tmp_path: Path, seeks: bool, stale: bool, asks: bool
 ) -> None:
-    """A group that expects it sends no notice. A session from before it recorded its founders does not count."""
+    """A group that expects it sends no notice. A session from before it recorded its members does not count."""
     with Shell(tmp_path, connected=False, seeks=seeks) as shell:
         shell.replica.connected("b", member_id("b"), same_cluster=False)
         shell.replica.membership.sessions_stale = stale
@@ -636,7 +636,7 @@ def test_a_member_says_whom_it_waits_for_when_one_has_a_new_disk_and_one_is_away
         assert simulation["a"].view.problem is None
 
 
-def test_a_group_begins_with_all_its_founders_and_goes_on_with_a_majority(tmp_path: Path) -> None:
+def test_a_group_begins_with_all_its_initial_members_and_goes_on_with_a_majority(tmp_path: Path) -> None:
     with Simulation("abc", tmp_path, seed=8) as simulation:
         simulation.crash("c")
         simulation.run(10)

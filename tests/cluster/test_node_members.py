@@ -203,7 +203,7 @@ def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> 
 
 @both_credentials
 def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Cluster) -> None:
-    """The check W005 advises these peers, although they are not the founders: on a new machine, and on a new disk."""
+    """The check W005 advises these peers, although they are not the members: on a new machine, and on a new disk."""
     trio.quiet()
     stop(trio, 2)
     change(trio, "remove", trio.peers[2])
@@ -426,10 +426,10 @@ def test_a_node_with_copied_settings_and_another_groups_name_stays_outside(tmp_p
     """It has the secret and knows the members, so that nothing else keeps it out."""
     with cluster(tmp_path, 3, group="shop") as trio:
         trio.quiet()
-        founders = trio.peers
+        initial_members = trio.peers
         for name in ("staging", ""):
             outside = newcomer(trio, group=name)
-            trio.peers = founders  # whom the next one asks
+            trio.peers = initial_members  # whom the next one asks
             status = trio.nodes[outside].status
             eventually(lambda status=status: 'OPTIONS["group"] is' in str(status()["problem"]), "it says why")
         inside = newcomer(trio, group="shop")

@@ -92,7 +92,7 @@ class Site:
     def address(self, number):
         return f"127.0.0.1:{self.port + number}"
 
-    def founders(self, cache):
+    def initial_members(self, cache):
         peers = [self.address(number) for number in range(3)]
         self.machines += [Machine(self, number, cache(number), peers=peers) for number in range(3)]
         return list(self.machines)
@@ -116,7 +116,7 @@ def site(tmp_path: Path):
 
 def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_priorities(site):
     priorities = (0, 2, 1)
-    one, two, three = site.founders(
+    one, two, three = site.initial_members(
         lambda number: {"OPTIONS": {**FOLLOWS["OPTIONS"], "priority": priorities[number]}}
     )
     two.members["priority"] = three.members["priority"] = 0
@@ -132,7 +132,7 @@ def test_the_cache_is_led_by_the_machine_that_leads_the_site_whatever_its_own_pr
 
 @pytest.mark.timeout(300)
 def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
-    one, two, three = site.founders(lambda _number: FOLLOWS)
+    one, two, three = site.initial_members(lambda _number: FOLLOWS)
     for machine in site.machines:
         machine.start()
     one.has_voters(one, two, three)
@@ -181,7 +181,7 @@ def test_a_machine_is_replaced_recovered_and_moved_in_all_its_groups(site):
 @pytest.mark.timeout(300)
 @pytest.mark.soak
 def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_there_now(site):
-    one, two, three = site.founders(lambda _number: None)
+    one, two, three = site.initial_members(lambda _number: None)
     for machine in site.machines:
         machine.start()
     one.has_voters(one, two, three)
@@ -218,7 +218,9 @@ def test_a_follower_that_is_added_later_is_founded_by_the_machines_that_are_ther
 def test_a_group_with_its_own_peers_becomes_a_follower_while_it_runs(site):
     peers = [site.address(number + OFFSET) for number in range(3)]
     options = {"peers": peers, "tls": site.tls, "host": False, "timeout": 20}
-    machines = site.founders(lambda number: {"NAME": "cache.sqlite3", "OPTIONS": {"node": peers[number], **options}})
+    machines = site.initial_members(
+        lambda number: {"NAME": "cache.sqlite3", "OPTIONS": {"node": peers[number], **options}}
+    )
     for machine in machines:
         machine.start()
     machines[0].serves()

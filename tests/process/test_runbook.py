@@ -120,15 +120,15 @@ def test_the_runbook_from_top_to_bottom_loses_nothing_while_writers_write(crew: 
     upgraded to another version of the package, with a protocol of its own."""
     book, machines, writes = crew.book, crew.machines, Writes(crew)
     addresses = iter([f"127.0.0.1:{port}" for port in free_ports(20)])
-    founders = [next(addresses) for _ in range(3)]
-    crew.stands_for.update({f"10.0.0.{number}:7100": address for number, address in enumerate(founders, 1)})
+    initial_members = [next(addresses) for _ in range(3)]
+    crew.stands_for.update({f"10.0.0.{number}:7100": address for number, address in enumerate(initial_members, 1)})
     crew.stands_for.update({"/var/tmp": str(crew.folder / "srv")})
     old = certify(crew, "authority")
     group: dict[str, Any] = {"secret": SECRET, "tls": old, "archive": {"storage": "backups", "interval": 0.5}}
 
     crew.begin("Install")
-    for address in founders:
-        crew.machine(address, peers=founders, **group).start("shop-node")
+    for address in initial_members:
+        crew.machine(address, peers=initial_members, **group).start("shop-node")
     first, second, _ = machines
     first.manage("raft", "status", "--wait", str(TIMEOUT_SECONDS))
     first.manage("migrate")

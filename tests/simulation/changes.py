@@ -145,7 +145,7 @@ class Changes:
 
     def _lose(self, machine: Machine) -> None:
         machine.wipe()
-        if self._simulation.scenario.nodes == 1:  # An isolated sole founder would start an empty cluster (ADR 11).
+        if self._simulation.scenario.nodes == 1:  # An isolated sole member would start an empty cluster (ADR 11).
             machine.joins = True
         self._simulation.world.after(0.01, lambda: machine.boot() if machine.process is None else None)
 

@@ -190,7 +190,7 @@ class Operators(Simulation):
 
     machines: list[Server]  # type: ignore[assignment]
 
-    def __init__(self, seed: int, folder: Path, *, keep_trace: bool = False, founders: int = 0) -> None:
+    def __init__(self, seed: int, folder: Path, *, keep_trace: bool = False, initial_members: int = 0) -> None:
         chance = random.Random(f"operators {seed}")
         scenario = Scenario(
             seed=seed,
@@ -213,7 +213,7 @@ class Operators(Simulation):
             for site in SITES
             for number in range(SITES.index(site) * MACHINES, (SITES.index(site) + 1) * MACHINES)
         ]
-        first = self.machines[: founders or chance.choice([1, 3, 3, 3, 3])]
+        first = self.machines[: initial_members or chance.choice([1, 3, 3, 3, 3])]
         for machine in self.machines:
             machine.part = machine in first
             machine.peers = tuple(each.address for each in first) if machine.part else ()
@@ -228,7 +228,7 @@ class Operators(Simulation):
     # The history
 
     def begin(self) -> None:
-        """Boot the founders and create the table."""
+        """Boot the initial members and create the table."""
         for machine in self.there:
             machine.boot()
         self.wait(lambda: self.leader() is not None, 20.0, "a leader is elected")
@@ -601,12 +601,12 @@ def _next(address: str) -> str:
 
 @contextmanager
 def at_work(
-    seed: int, *, keep_trace: bool = False, switched_off: Callable[[], Any] | None = None, founders: int = 0
+    seed: int, *, keep_trace: bool = False, switched_off: Callable[[], Any] | None = None, initial_members: int = 0
 ) -> Iterator[Operators]:
     """Yield a simulation whose machines have not been booted. The machines are removed when the block ends."""
 
     def make(folder: Path) -> Operators:
-        return Operators(seed, folder, keep_trace=keep_trace, founders=founders)
+        return Operators(seed, folder, keep_trace=keep_trace, initial_members=initial_members)
 
     with (
         scratch_folder() as folder,

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.member.founding import Founding
+from django_raftsqlite.raft.member.bootstrapping import Bootstrapping
 
 from . import switches
 from .scenario import Fault, Scenario
@@ -33,11 +33,11 @@ def test_nothing_that_was_committed_is_lost_with_a_disk() -> None:
 
 
 @pytest.mark.soak
-def test_without_disk_ids_and_the_rule_for_empty_founders_it_is_lost(monkeypatch) -> None:
+def test_without_disk_ids_and_the_rule_for_empty_initial_members_it_is_lost(monkeypatch) -> None:
     """So the test above can fail. In its scenarios, the rule protects the data even without the ids."""
     for patch in switches.disks_unknown():
         monkeypatch.setattr(*patch)
-    monkeypatch.setattr(Founding, "may_vote", lambda _founding, _request: True)
+    monkeypatch.setattr(Bootstrapping, "may_vote", lambda _bootstrapping, _request: True)
     assert any("without committed entry" in str(run(scenario(seed)).violation) for seed in SEEDS)
 
 

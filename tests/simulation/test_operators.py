@@ -46,11 +46,11 @@ def part(*, log_entries: int, since: int, newcomer: bool = False) -> None:
 
     Both histories count to the same terms, so that Raft's own comparison does not tell them apart.
     """
-    with at_work(1, founders=3) as people:
+    with at_work(1, initial_members=3) as people:
         people.scenario = replace(people.scenario, log_entries=log_entries)
         people.begin()
         if newcomer:
-            people.let_pass(2.0)  # the founders write down who they are, and let others in from then on
+            people.let_pass(2.0)  # the initial members write down who they are, and let others in from then on
         keeper, old, away = people.there
         for machine in people.there:
             people.halt(machine, CLEANLY)

@@ -111,7 +111,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
     ``applied``, ``applied_term``
         The last entry that the database file has applied. If ``applied`` is None, the file is unreliable, and a
         snapshot has to be installed first. The term is None if no snapshot was ever installed in the file.
-    ``founders``
+    ``initial_members``
         The initial configuration, for a log that has none.
     ``linger``
         The longest delay of non-urgent messages; see :class:`~.progress.Pace`.
@@ -130,7 +130,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         applied: int | None,
         accepts_entries: Callable[[], bool],
         applied_term: int | None = None,
-        founders: Members | None = None,
+        initial_members: Members | None = None,
         linger: float = 0.0,
     ) -> None:
         self.log = log
@@ -170,7 +170,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         super().__init__(self._node(config.address), [], conf, transport=self._outlet)
         conf.appendEntriesUseBatch = False
         self._poller = NoPoller()
-        self._restore(applied, applied_term, founders)
+        self._restore(applied, applied_term, initial_members)
         self._follow_members()
         if self.alone:
             self.election_deadline = float("-inf")
@@ -181,13 +181,13 @@ class Consensus(SyncObj):  # type: ignore[misc]
             node = self.nodes[address] = MemberNode(address)
         return node
 
-    def _restore(self, applied: int | None, applied_term: int | None, founders: Members | None) -> None:
+    def _restore(self, applied: int | None, applied_term: int | None, initial_members: Members | None) -> None:
         """Load the persistent state from the log, replacing the in-memory journal that pysyncobj created."""
         log = self.log
         if len(log) == 0 and not applied:
             log.add(NO_OP, 1, 0)
-        if founders is not None:
-            log.found(founders)
+        if initial_members is not None:
+            log.found(initial_members)
         if applied is None:
             # The log's first entry is committed, since only committed entries are truncated from the start.
             applied, applied_term = log.first_index, None

@@ -35,7 +35,7 @@ _REMOVED = "removed"
 
 
 def cluster_id(peers: Collection[str]) -> bytes:
-    """Return the 16-byte id of the cluster whose founders have the addresses ``peers``, in any order."""
+    """Return the 16-byte id of the cluster whose initial members have the addresses ``peers``, in any order."""
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()[:16]
 
 
@@ -50,7 +50,7 @@ def is_joining(log: RaftLog) -> bool:
 
     The node has contacted the cluster, but the log holds none of the cluster's configurations yet.
     """
-    return log.members.founding and bool(log.get_meta(_UNRECOGNIZED) or log.get_meta(_ADMITTED))
+    return log.members.bootstrapping and bool(log.get_meta(_UNRECOGNIZED) or log.get_meta(_ADMITTED))
 
 
 class Admission:
@@ -97,7 +97,7 @@ class Admission:
 
         No cluster has admitted the node, and no leader has recorded the members' log ids in the configuration.
         """
-        return not self.admitted_at and self._log.members.founding
+        return not self.admitted_at and self._log.members.bootstrapping
 
     def join_request(self) -> dict[str, Any] | None:
         """Return the message that requests admission, or None if this node need not or must not send one."""
@@ -213,8 +213,8 @@ class Admission:
             )
         self.leave(reason)
 
-    def abandon_founding(self) -> bool:
-        """Stop founding a new cluster, because a running one was discovered. Return whether founding was stopped.
+    def abandon_bootstrapping(self) -> bool:
+        """Stop bootstrapping, because a running cluster was discovered. Return whether it was stopped.
 
         This applies only to a node with an empty log that discovers the members through DNS. The node then requests
         admission. Usually the cluster's ``not_member`` notice has this effect, but a cluster that already expects the
@@ -231,11 +231,11 @@ class Admission:
         self.removed = reason
         self._log.set_meta(_REMOVED, reason.encode())
 
-    def founders(self) -> Members | None:
-        """Return the initial configuration if this node is a founder whose log has no configuration, or else None."""
+    def initial_members(self) -> Members | None:
+        """Return the initial configuration if this node is a new member whose log has no configuration, or else None."""
         if self._log.members.index or self.admitted_at or self.unrecognized or not self._config.peers:
             return None
-        return Members.founders(self._config.peers)
+        return Members.initial_members(self._config.peers)
 
     def meet(self, named: frozenset[str], search: str | None) -> None:
         """Store the addresses from a DNS lookup, which this node contacts until it is admitted.

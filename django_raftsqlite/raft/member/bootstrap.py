@@ -19,8 +19,8 @@ _DECIDED = "decided"
 def check_members(config: RaftConfig, log: RaftLog) -> None:
     """Check at startup that the settings agree with the members in the log. Raise ValueError if they do not.
 
-    The log's members take precedence over the settings. The function also stores this member's address and, in a
-    founder's new log, the cluster's id.
+    The log's members take precedence over the settings. The function also stores this member's address and, in an
+    initial member's new log, the cluster's id.
     """
     stored = log.members
     address = (log.get_meta(ADDRESS) or config.address.encode()).decode()
@@ -37,7 +37,7 @@ def check_members(config: RaftConfig, log: RaftLog) -> None:
         )
     log.set_meta(ADDRESS, config.address.encode())
     log.sync()
-    begins = log.last_index <= 1 and stored.founding and bool(stored.index)
+    begins = log.last_index <= 1 and stored.bootstrapping and bool(stored.index)
     if begins and not config.seeks and stored.voters != set(config.peers):
         before, now = (", ".join(sorted(addresses)) for addresses in (stored.voters, config.peers))
         raise ValueError(

@@ -14,7 +14,7 @@ from ..engine.filter import Message
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from .admission import Admission
-from .founding import Founding
+from .bootstrapping import Bootstrapping
 from .handover import Reluctance
 
 
@@ -70,7 +70,7 @@ class Elections:
         outbox: Outbox,
         *,
         admission: Admission,
-        founding: Founding,
+        bootstrapping: Bootstrapping,
         prevote: PreVote,
         reluctance: Reluctance,
     ) -> None:
@@ -79,7 +79,7 @@ class Elections:
         self._peers = peers
         self._outbox = outbox
         self._admission = admission
-        self._founding = founding
+        self._bootstrapping = bootstrapping
         self._pre_vote = prevote
         self._reluctance = reluctance
         self._leader_heard = float("-inf")
@@ -237,7 +237,7 @@ class Elections:
             return
         now = clock.now()
         may_stand = raft.may_stand and not self._admission.waiting and self._admission.removed is None
-        may_stand = may_stand and self._founding.may_stand and not self.lacks_entries
+        may_stand = may_stand and self._bootstrapping.may_stand and not self.lacks_entries
         if raft.alone and may_stand:
             raft.may_campaign, raft.election_deadline = True, float("-inf")
             return

@@ -114,7 +114,7 @@ class Grants:
         if term != raft.term or not raft.established:
             return None
         newest, committed = raft.log.members, raft.log.members_at(raft.commit_index)
-        if not newest.read_lease_ms and not newest.founding:
+        if not newest.read_lease_ms and not newest.bootstrapping:
             with suppress(ChangeRefused):  # The next request tries again.
                 self._membership.change(lambda members: replace(members, read_lease_ms=LEASE_MS))
         # Every later leader has the committed configuration, and learns from it whom to wait for, and for how long.

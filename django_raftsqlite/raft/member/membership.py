@@ -89,7 +89,7 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
     if not established:
         raise ChangeRefused("the leader has just been elected; try again", passing=True)
     missing = sorted(member.address for member in members if not member.id and member.address not in heard)
-    if members.founding and missing and changed.by_address.keys() - members.by_address.keys():
+    if members.bootstrapping and missing and changed.by_address.keys() - members.by_address.keys():
         raise ChangeRefused(
             f"the cluster's founders have not all been up at the same time yet: start {', '.join(missing)}, or "
             "remove those that will never start",
@@ -108,12 +108,12 @@ def check(members: Members, changed: Members, *, commit_index: int, established:
 def unbound(members: Members, ids: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return the log ids, by address, that the leader should add to the configuration now.
 
-    A log id identifies a member's disk, and ``ids`` has those of the connected members. The founders' ids are
+    A log id identifies a member's disk, and ``ids`` has those of the connected members. The initial members' ids are
     recorded all at once or not at all, because voters without an id stop counting as soon as any id is recorded. With
     only some ids recorded, one more failure could leave too few voters to elect a leader.
     """
     missing = [member.address for member in members if not member.id]
-    if members.founding and not all(ids.get(address) for address in missing):
+    if members.bootstrapping and not all(ids.get(address) for address in missing):
         return {}
     return {address: ids[address] for address in missing if ids.get(address)}
 
@@ -132,7 +132,7 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
         return None
     if not member.id and member.role is not Role.VOTER:
         return members.bind({address: member_id})
-    if not member.id and members.founding:
+    if not member.id and members.bootstrapping:
         return None
     return members.readmit(address, member_id)
 
@@ -238,8 +238,8 @@ class Membership:
 
     def tick(self, now: float) -> None:
         """Do the periodic work: request admission, promote newcomers, notify non-members, and detect removal."""
-        # A session from before this node recorded the founders proves nothing, and is about to end.
-        if self._peers.strangers and not self.sessions_stale and self._admission.abandon_founding():
+        # A session from before this node recorded the initial members proves nothing, and is about to end.
+        if self._peers.strangers and not self.sessions_stale and self._admission.abandon_bootstrapping():
             self._log.sync()
             self._replica.review()
         self._request_admission(now)
@@ -332,8 +332,9 @@ class Membership:
                 continue
             if member is not None and not member.id and peer not in peers.strangers:
                 continue  # The leader is about to record this peer's id.
-            # After `raft add`, a node whose peers setting differs from the founders would wait to found a cluster.
-            expected = member is not None and not member.id and not members.founding
+            # After `raft add`, a node whose peers setting differs from the initial members would wait to found a
+            # cluster.
+            expected = member is not None and not member.id and not members.bootstrapping
             if members.recognises(peer, peers.id_of(peer)) and not expected:
                 continue  # The session began before the peer was admitted, and is about to restart.
             self._noticed[peer] = members.index
@@ -372,8 +373,8 @@ class Membership:
         """Take the peer addresses from a DNS lookup (``named``), which this node contacts while awaiting admission.
 
         ``search`` is a message about any problem with the lookup. If ``found`` is true and the log belongs to no
-        cluster yet, create a cluster whose founders are this node and ``named``. Later calls cannot change the
-        founders.
+        cluster yet, create a cluster whose initial members are this node and ``named``. Later calls cannot change the
+        initial members.
         """
         admission, log = self._admission, self._log
         if not admission.waiting or admission.removed is not None:
@@ -387,11 +388,11 @@ class Membership:
         admission.meet(named - {self._address}, search)
         if found and not admission.unrecognized and not log.members.index and not log.get_meta(CLUSTER):
             admission.problem = None
-            founders = named | {self._address}
-            log.set_meta(CLUSTER, cluster_id(founders))
-            self._raft.found(Members.founders(founders))
+            initial_members = named | {self._address}
+            log.set_meta(CLUSTER, cluster_id(initial_members))
+            self._raft.found(Members.initial_members(initial_members))
             log.sync()
-            logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(founders)))
+            logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(initial_members)))
             # The existing sessions began without a cluster id, and so carry only messages about membership.
             self.sessions_stale = True
         self._replica.review()

@@ -19,8 +19,8 @@ from ..members import Members
 from ..storage.log import MAX_ENTRY, RaftLog
 from ..storage.motions import Step
 from .admission import Admission
+from .bootstrapping import Bootstrapping
 from .elections import Elections, PreVote
-from .founding import Founding
 from .handover import Handover, Reluctance
 from .installation import Installation
 from .leases import Grants, ReadLease
@@ -48,7 +48,7 @@ class Replica:
     the applied index. ``on_commit`` must not raise or call back. While ``accepts_entries()`` returns False, committed
     entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
-    The public parts are ``admission``, ``founding`` and ``membership`` (the cluster's members), ``handover``
+    The public parts are ``admission``, ``bootstrapping`` and ``membership`` (the cluster's members), ``handover``
     (leadership transfer), ``installation`` (snapshots), ``read_lease``, ``grants`` and ``holders`` (read leases), and
     ``condition`` (the member's visible state). Sessions, the outbox, elections, reads and pings are private. A
     message that promises durability is only sent after :meth:`flush` or :meth:`tick` has synced the log.
@@ -102,18 +102,18 @@ class Replica:
                 not (self.installation.halted or self.installation.in_progress)
                 and (accepts_entries is None or accepts_entries())
             ),
-            founders=self.admission.founders(),
+            initial_members=self.admission.initial_members(),
             linger=linger,
         )
         self.installation = Installation(self, self._raft, self._reluctance, halted=applied is None)
-        self.founding = Founding(config, log, self._peers, self.admission)
+        self.bootstrapping = Bootstrapping(config, log, self._peers, self.admission)
         self._elections = Elections(
             config,
             self._raft,
             self._peers,
             self._outbox,
             admission=self.admission,
-            founding=self.founding,
+            bootstrapping=self.bootstrapping,
             prevote=self._pre_vote,
             reluctance=self._reluctance,
         )
@@ -149,7 +149,7 @@ class Replica:
             self._raft,
             self._peers,
             admission=self.admission,
-            founding=self.founding,
+            bootstrapping=self.bootstrapping,
             elections=self._elections,
             prevote=self._pre_vote,
             round_trips=self._round_trips,
@@ -189,7 +189,7 @@ class Replica:
 
     def _may_lead(self, peers: Set[str]) -> bool:
         """Return whether the votes of ``peers`` would be enough to elect this member."""
-        if self.founding.in_progress:
+        if self.bootstrapping.in_progress:
             return self.log.members.voters <= {*peers, self.config.address}
         return self._quorum(peers)
 
@@ -263,7 +263,7 @@ class Replica:
             self.disconnected(peer)
         self._peers.begin(peer, member_id, first_seq=self._outbox.seq + 1, same_cluster=same_cluster)
         if same_cluster:
-            self.founding.met(peer)
+            self.bootstrapping.met(peer)
         self.review()
         self._after()
 
@@ -369,7 +369,7 @@ class Replica:
             case "higher_term":
                 if message["term"] > self.term:
                     self._raft.adopt_term(message["term"])
-            case "pre_vote" | "request_vote" if not self.founding.may_vote(message):
+            case "pre_vote" | "request_vote" if not self.bootstrapping.may_vote(message):
                 pass
             case "pre_vote":
                 self._elections.answer(peer, message)
@@ -594,7 +594,7 @@ class MemberCondition:
         peers: Peers,
         *,
         admission: Admission,
-        founding: Founding,
+        bootstrapping: Bootstrapping,
         elections: Elections,
         prevote: PreVote,
         round_trips: RoundTrips,
@@ -603,7 +603,7 @@ class MemberCondition:
         self._raft = raft
         self._peers = peers
         self._admission = admission
-        self._founding = founding
+        self._bootstrapping = bootstrapping
         self._elections = elections
         self._pre_vote = prevote
         self._round_trips = round_trips
@@ -646,13 +646,13 @@ class MemberCondition:
         if self._admission.waiting:
             unheard = None if self._peers.sessions else self._refusals(self._admission.contacts)
             return self._admission.problem or self._admission.search or unheard
-        if callers := self._founding.callers():
+        if callers := self._bootstrapping.callers():
             return (
                 f"this node is empty, but {min(callers)} lists it as a member, so it does not start a new "
                 f'cluster. To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the '
                 f"directory {self._raft.log.path.parent}. To start over, stop the old members first"
             )
-        if missing := self._founding.missing():
+        if missing := self._bootstrapping.missing():
             lacking = ", ".join(sorted(missing))
             why = self._refusals(missing)
             text = f"the cluster starts when all its founders are up at the same time, and is waiting for {lacking}"

@@ -172,9 +172,9 @@ class Identity:
     ``cluster``, ``others``, ``member``
         The cluster's id (empty if not known yet), the other known members, and the id of this member's log.
     ``fresh``
-        Whether this node has neither been admitted to a cluster nor finished founding one, so that its cluster id is
-        provisional. Nodes with different cluster ids get a session only if exactly one of them is fresh, and that
-        session carries only messages about membership.
+        Whether this node has neither been admitted to a cluster nor finished bootstrapping one, so that its cluster
+        id is provisional. Nodes with different cluster ids get a session only if exactly one of them is fresh, and
+        that session carries only messages about membership.
     ``protocols``
         The oldest and the newest protocol version that this member supports.
     ``facts``, ``compare``

@@ -333,7 +333,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         return [self.members_at(index), *(members for members in self._configurations if members.index > index)]
 
     def found(self, members: Members) -> None:
-        """Store the founders' configuration, which has no log entry. The change is durable after the next sync."""
+        """Store the initial configuration, which has no log entry. The change is durable after the next sync."""
         self._put_members(members)
 
     def forget_members(self) -> None:

@@ -40,7 +40,7 @@ def refused(settings_dict: dict[str, Any]) -> str:
     return str(caught.value)
 
 
-def test_founders_are_looked_up_and_nobody_is_a_peer_by_the_settings(settings: Any) -> None:
+def test_initial_members_are_looked_up_and_nobody_is_a_peer_by_the_settings(settings: Any) -> None:
     node = configure("default", settings(peers=f"{SRV}?expect=3")).node
     assert (node.address, node.peers, node.join) == ("raft-0.example.org:7100", (), ())
     assert node.discovery == Discovery(

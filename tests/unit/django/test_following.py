@@ -11,7 +11,7 @@ from django.test import override_settings
 
 from django_raftsqlite.checks.following import wrong_offset
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.configuration.following import founders_of, with_followers
+from django_raftsqlite.configuration.following import initial_members_of, with_followers
 from django_raftsqlite.verdict import judge
 
 PEERS = ["127.0.0.1:7100", "127.0.0.2:7100", "127.0.0.3:7100"]
@@ -147,8 +147,8 @@ def first(roles=("leader", "follower", "follower"), away=(), **more):
     }
 
 
-def test_the_founders_are_the_present_and_future_voters_of_the_first_group():
-    named = founders_of(first(("leader", "newcomer", "learner")), 100)
+def test_the_initial_members_are_the_present_and_future_voters_of_the_first_group():
+    named = initial_members_of(first(("leader", "newcomer", "learner")), 100)
     assert (named.addresses, named.found) == ({"127.0.0.1:7200", "127.0.0.2:7200"}, True)
 
 
@@ -161,7 +161,7 @@ def test_the_founders_are_the_present_and_future_voters_of_the_first_group():
         first(("learner", "leader", "follower")),
     ],
 )
-def test_a_node_that_cannot_be_sure_of_the_founders_only_asks_for_admission(status):
-    named = founders_of(status, 100)
+def test_a_node_that_cannot_be_sure_of_the_initial_members_only_asks_for_admission(status):
+    named = initial_members_of(status, 100)
     assert named.addresses
     assert not named.found

@@ -106,14 +106,14 @@ def test_the_application_is_optional(tmp_path: Path) -> None:
     assert apps.get_app_config("django_raftsqlite").verbose_name == "SQLite (Raft)"
 
 
-def test_a_sole_founder_is_warned_once_its_group_has_grown(tmp_path: Path) -> None:
+def test_a_sole_initial_member_is_warned_once_its_group_has_grown(tmp_path: Path) -> None:
     peers = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
     made = settings(tmp_path, node=peers[0], peers=peers[:1], secret="s" * 16)
     folder = tmp_path / "db.sqlite3.raft"
     folder.mkdir(mode=0o700)
-    roster.write(folder, Members.founders(peers[:1]), 0o600)
+    roster.write(folder, Members.initial_members(peers[:1]), 0o600)
     assert ids(check_alias("default", made)) == []
-    roster.write(folder, Members.founders(peers), 0o600)
+    roster.write(folder, Members.initial_members(peers), 0o600)
     assert ids(check_alias("default", made)) == ["raftsqlite.W005"]
 
 
@@ -123,15 +123,15 @@ def test_settings_that_name_others_than_the_group_has_are_warned_about(tmp_path:
     made = settings(tmp_path, node=peers[0], peers=peers, secret="s" * 16)
     folder = tmp_path / "db.sqlite3.raft"
     folder.mkdir(mode=0o700)
-    roster.write(folder, Members.founders(peers), 0o600)
+    roster.write(folder, Members.initial_members(peers), 0o600)
     assert ids(check_alias("default", made)) == []
-    changed = Members.founders([*peers[:2], "127.0.0.1:7104"]).add("127.0.0.1:7105", learner=True)
+    changed = Members.initial_members([*peers[:2], "127.0.0.1:7104"]).add("127.0.0.1:7105", learner=True)
     roster.write(folder, changed, 0o600)
     (message,) = check_alias("default", made)
     assert message.id == "raftsqlite.W005"
     assert "127.0.0.1:7104" in message.msg and "127.0.0.1:7105" not in message.msg
     assert 'Write "peers": ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7104"].' in message.hint
-    roster.write(folder, Members.founders(peers[1:]).add(peers[0], learner=False), 0o600)
+    roster.write(folder, Members.initial_members(peers[1:]).add(peers[0], learner=False), 0o600)
     assert ids(check_alias("default", made)) == [], "a newcomer must name itself"
     (folder / roster.NAME).write_text("{}")
     assert ids(check_alias("default", made)) == []

@@ -213,7 +213,7 @@ class Member:
             frozenset(),
             {},
             first_index=self.log.first,
-            members=Members.founders(self.group) if self.group else Members.none(),
+            members=Members.initial_members(self.group) if self.group else Members.none(),
             established=self.role == "leader",
         )
 

@@ -80,7 +80,15 @@ class Cluster:
         leads = address == self.leader
         role = "leader" if leads else "follower"
         return RaftView(
-            role, 1, self.leader, 0, 0, others, {}, established=leads, members=Members.founders(list(self.members))
+            role,
+            1,
+            self.leader,
+            0,
+            0,
+            others,
+            {},
+            established=leads,
+            members=Members.initial_members(list(self.members)),
         )
 
     def run(self, seconds: float = 1.0) -> None:

@@ -79,13 +79,13 @@ def test_a_node_is_ready_once_it_has_applied_what_was_committed_when_it_began(tm
 
 def test_what_changed_of_the_members_is_told(tmp_path: Path) -> None:
     node = Node(tmp_path)
-    founders = Members.founders(["a", "b", "c"])
-    node.measures.on_members(None, founders)
+    initial_members = Members.initial_members(["a", "b", "c"])
+    node.measures.on_members(None, initial_members)
     assert node.told == [], "nobody was there before"
     after = Members(
         9, (Member("a", Role.VOTER), Member("b", Role.LEARNER), Member("d", Role.NEWCOMER), Member("e", Role.LEARNER))
     )
-    node.measures.on_members(founders, after)
+    node.measures.on_members(initial_members, after)
     node.measures.on_members(after, Members(10, (*after.all[:2], Member("d", Role.VOTER), after.all[3])))
     assert node.told == [
         MemberChanged("a", "b", "learner", 9),

@@ -33,7 +33,7 @@ class Leader:
 
     @property
     def view(self) -> SimpleNamespace:
-        return SimpleNamespace(members=Members.founders(self.members))
+        return SimpleNamespace(members=Members.initial_members(self.members))
 
     def use_protocol(self, version: int, confirm: Callable[[], bool]) -> None:
         self.raised.append(version)

@@ -33,7 +33,9 @@ class Node:
         self.shown = ReadGate(self.note, self.applied)
 
     def begin(self, newest: int) -> None:
-        view = RaftView("follower", 0, None, 0, 0, frozenset(), {}, members=Members.founders(self.config.peers))
+        view = RaftView(
+            "follower", 0, None, 0, 0, frozenset(), {}, members=Members.initial_members(self.config.peers)
+        )
         driver: Any = SimpleNamespace(view=view, newest_payload=newest)
         self.shown.begin("a", driver, self.asked.append)
 

@@ -41,7 +41,14 @@ class Node:
             file_health=SimpleNamespace(undecided=lambda member, _reason, _index: self.undecided.append(member)),
         )
         self.view = RaftView(
-            "follower", 1, "b", 0, 0, frozenset(), {}, members=Members.founders(list(members) if members else ["a"])
+            "follower",
+            1,
+            "b",
+            0,
+            0,
+            frozenset(),
+            {},
+            members=Members.initial_members(list(members) if members else ["a"]),
         )
 
     def distrust(self, reason: str, _index: int) -> None:

@@ -233,7 +233,7 @@ def test_only_a_dialled_member_that_has_proven_itself_can_announce_a_removal(
 
 
 def test_a_log_that_knows_of_nothing_meets_a_group_under_another_id() -> None:
-    """It may have been told other founders than the group had: what passes then is about members alone."""
+    """It may have been told other initial members than the group had: what passes then is about members alone."""
     fresh, old = identity(HIGH, cluster=b"d" * 16, fresh=True, member=b"1" * 16), identity(LOW, member=b"2" * 16)
     dialer, acceptor = Handshake(fresh, dial=LOW), Handshake(old)
     shake(dialer, acceptor)

@@ -102,7 +102,7 @@ def test_malformed_milestones_of_a_snapshot_are_refused(known):
 
 @pytest.mark.parametrize(("moved", "reason"), [({"c:1": "x:1"}, "never been seen"), ({"b:1": "a:1"}, "same address")])
 def test_new_addresses_must_identify_each_member(log, moved, reason):
-    members = Members.founders(["a:1", "b:1", "c:1"]).bind({"a:1": log.member_id, "b:1": b"b" * 16})
+    members = Members.initial_members(["a:1", "b:1", "c:1"]).bind({"a:1": log.member_id, "b:1": b"b" * 16})
     log.add(CONFIGURATION + members.encode(), 7, 1)
     with pytest.raises(ChangeRefused, match=reason):
         readdress(log, moved, "a:1")

@@ -14,7 +14,7 @@ ONE, TWO = b"1" * 16, b"2" * 16
 
 
 def known(addresses: str = "abc") -> Members:
-    return Members.founders(addresses).bind({address: address.encode() * 16 for address in addresses})
+    return Members.initial_members(addresses).bind({address: address.encode() * 16 for address in addresses})
 
 
 def test_every_change_keeps_a_common_member_between_two_majorities() -> None:
@@ -44,34 +44,34 @@ def test_a_quorum_is_more_than_half_of_the_voters_and_nobody_else_counts() -> No
     assert not Members.none().quorum(set()) and not Members.none().quorum({"a"})
 
 
-def test_a_founder_is_believed_with_any_id_until_one_is_known() -> None:
-    founders = Members.founders("abc")
-    assert founders.founding and founders.recognises("a", ONE)
-    bound = founders.bind({"a": ONE, "b": TWO})
+def test_an_initial_member_is_believed_with_any_id_until_one_is_known() -> None:
+    initial_members = Members.initial_members("abc")
+    assert initial_members.bootstrapping and initial_members.recognises("a", ONE)
+    bound = initial_members.bind({"a": ONE, "b": TWO})
     assert bound.recognises("a", ONE) and not bound.recognises("a", TWO)
     assert not bound.recognises("c", ONE), "it may have voted under another id"
     assert not bound.recognises("z", ONE)
     assert bound.bind({"a": TWO}).recognises("a", ONE), "what is known stays"
 
 
-def test_the_ids_of_the_founders_are_written_down_when_all_are_there_and_not_before() -> None:
+def test_the_ids_of_the_initial_members_are_written_down_when_all_are_there_and_not_before() -> None:
     """One that was missing would count for nothing afterwards."""
-    founders = Members.founders("abc")
-    assert unbound(founders, {"a": ONE, "b": TWO}) == {}
+    initial_members = Members.initial_members("abc")
+    assert unbound(initial_members, {"a": ONE, "b": TWO}) == {}
     ids = {address: address.encode() * 16 for address in "abc"}
-    assert unbound(founders, ids) == ids
-    later = founders.bind(ids).add("d", learner=True)
+    assert unbound(initial_members, ids) == ids
+    later = initial_members.bind(ids).add("d", learner=True)
     assert unbound(later, {"d": ONE}) == {"d": ONE}, "those who come later one by one"
 
 
-def test_nobody_is_added_before_all_founders_were_there_but_one_that_never_comes_may_be_removed() -> None:
-    """With the id of the new one written down, those of the founders that are not would count for nothing."""
-    founders = Members.founders("abc")
-    added = founders.add("d", learner=True, member_id=ONE)
+def test_nobody_is_added_before_all_initial_members_were_there_but_one_that_never_comes_may_be_removed() -> None:
+    """With the id of the new one written down, those of the initial members that are not would count for nothing."""
+    initial_members = Members.initial_members("abc")
+    added = initial_members.add("d", learner=True, member_id=ONE)
     with pytest.raises(ChangeRefused, match="start c, or remove"):
-        check(founders, added, commit_index=9, established=True, heard={"a", "b", "d"})
-    check(founders, founders.remove("c"), commit_index=9, established=True, heard={"a", "b"})
-    left = founders.remove("c")
+        check(initial_members, added, commit_index=9, established=True, heard={"a", "b", "d"})
+    check(initial_members, initial_members.remove("c"), commit_index=9, established=True, heard={"a", "b"})
+    left = initial_members.remove("c")
     assert unbound(left, {"a": ONE, "b": TWO}) == {"a": ONE, "b": TWO}
 
 
@@ -154,4 +154,4 @@ def test_what_nobody_can_dial_is_not_made_a_member(address: str) -> None:
 
 def test_a_full_cluster_admits_no_further_member():
     with pytest.raises(ChangeRefused, match="members at most"):
-        Members.founders(map(str, range(MAX_MEMBERS))).add("x", learner=True)
+        Members.initial_members(map(str, range(MAX_MEMBERS))).add("x", learner=True)

@@ -1,4 +1,4 @@
-"""A founder with an empty folder cannot tell a first start from a lost disk, and does no harm in either case."""
+"""An member with an empty folder cannot tell a first start from a lost disk, and does no harm in either case."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def candidate(question, last_index):
 
 
 @both_rounds
-def test_an_empty_founder_votes_only_after_it_has_met_all_others(tmp_path, clock, question, answer):
+def test_an_empty_initial_member_votes_only_after_it_has_met_all_others(tmp_path, clock, question, answer):
     with Shell(tmp_path, connected=False) as shell:
         shell.replica.connected("c", member_id("c"))
         shell.receive("c", candidate(question, 3))
@@ -41,13 +41,13 @@ def test_an_empty_founder_votes_only_after_it_has_met_all_others(tmp_path, clock
 
 
 @both_rounds
-def test_an_empty_founder_votes_only_for_the_longest_log(tmp_path, clock, shell, question, answer):
+def test_an_empty_initial_member_votes_only_for_the_longest_log(tmp_path, clock, shell, question, answer):
     """Its old disk may have committed entries with b, and b may not know that."""
     with Shell(tmp_path, "ac", address="b") as other:
         other.elect(clock)
         last, _ = other.replica.propose(b"acknowledged")
         assert other.commit_index < last
-        shell.replica.founding.note_peer_log_end("b", *log_end(marks(other.log)))
+        shell.replica.bootstrapping.note_peer_log_end("b", *log_end(marks(other.log)))
     shell.receive("c", candidate(question, last - 1))
     assert not shell.sent_of(answer)
     shell.receive("c", candidate(question, last))
@@ -86,7 +86,7 @@ def lose_database(config):
 
 
 @pytest.mark.parametrize("highest", [False, True], ids=["lowest address", "highest address"])
-def test_a_sole_founder_with_a_new_disk_rejoins_the_group_that_grew_from_it(tmp_path, highest):
+def test_a_sole_initial_member_with_a_new_disk_rejoins_the_group_that_grew_from_it(tmp_path, highest):
     with grown_group_without_its_first_disk(tmp_path, 3, highest=highest) as trio:
         trio.configs[0] = replace(trio.configs[0], founding_delay=3 * FOUNDING_DELAY)  # for a busy machine
         write(trio.restart(0), "INSERT INTO t VALUES (2)", timeout=DEADLINE)
@@ -124,7 +124,7 @@ def test_while_it_waits_to_rejoin_it_takes_no_copied_database_over(tmp_path):
             pair.nodes[0].close()
 
 
-def test_a_sole_founder_begins_when_the_delay_is_over_and_nobody_calls(tmp_path, clock):
+def test_a_sole_initial_member_begins_when_the_delay_is_over_and_nobody_calls(tmp_path, clock):
     with Shell(tmp_path, "", founding_delay=2.5) as shell:
         shell.wake(clock)
         assert not shell.replica.is_leader

@@ -1,4 +1,4 @@
-"""Groups whose founders are looked up: whatever the nodes are told, one group comes to be at most. Virtual time."""
+"""Groups whose members are looked up: whatever the nodes are told, one group comes to be at most. Virtual time."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.raft.member.founding import Founding
+from django_raftsqlite.raft.member.bootstrapping import Bootstrapping
 from tests.support.seeds import choose_seed
 from tests.support.simulation import Simulation
 
 pytestmark = pytest.mark.quick
 
-FOUNDERS = 3
+INITIAL_MEMBERS = 3
 A, B, C, D, E = (f"{letter}:1" for letter in "abcde")
 
 
@@ -24,7 +24,7 @@ def seekers(addresses: Iterable[str], folder: Path, seed: int = 1) -> Simulation
 
 def tell(simulation: Simulation, address: str, named: Collection[str]) -> None:
     """What a look-up gave to a node, weighed as by :func:`~django_raftsqlite.node.cluster.member_lookup.weigh`."""
-    found = len(named) == FOUNDERS and address in named
+    found = len(named) == INITIAL_MEMBERS and address in named
     simulation.act(address, lambda replica: replica.membership.meet(frozenset(named), found=found, search=None))
 
 
@@ -40,7 +40,7 @@ def test_nodes_that_know_nobody_take_no_part(tmp_path: Path) -> None:
         assert not simulation.leaders
 
 
-def test_founders_elect_a_leader_when_all_of_them_were_told_the_same(tmp_path: Path) -> None:
+def test_initial_members_elect_a_leader_when_all_of_them_were_told_the_same(tmp_path: Path) -> None:
     with seekers((A, B, C), tmp_path) as simulation:
         tell(simulation, A, (A, B, C))
         tell(simulation, B, (A, B, C))
@@ -67,7 +67,7 @@ def test_once_the_group_is_there_a_majority_is_enough(tmp_path: Path) -> None:
         assert simulation.propose(b"x") is not None
 
 
-def test_what_a_founder_was_told_first_stays_over_restarts_and_other_answers(tmp_path: Path) -> None:
+def test_what_an_initial_member_was_told_first_stays_over_restarts_and_other_answers(tmp_path: Path) -> None:
     with seekers((A, B, C, D), tmp_path) as simulation:
         tell(simulation, A, (A, B, C))
         tell(simulation, A, (A, B, D))
@@ -88,7 +88,7 @@ def test_two_majorities_of_different_sets_are_no_two_groups(tmp_path: Path) -> N
 
 
 def test_a_node_that_is_told_of_a_group_that_is_there_joins_it(tmp_path: Path) -> None:
-    """Also one that has taken itself for a founder, with others of that group or none."""
+    """Also one that has taken itself for an initial member, with others of that group or none."""
     with seekers((A, B, C, D, E), tmp_path) as simulation:
         for address in (A, B, C):
             tell(simulation, address, (A, B, C))
@@ -101,7 +101,7 @@ def test_a_node_that_is_told_of_a_group_that_is_there_joins_it(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("named", [(A, B, C), (B, C, D), (A, B, C, D), (B, C)])
-def test_a_founder_that_lost_its_disk_is_admitted_again(tmp_path: Path, named: tuple[str, ...]) -> None:
+def test_an_initial_member_that_lost_its_disk_is_admitted_again(tmp_path: Path, named: tuple[str, ...]) -> None:
     """Whatever part of the group it is told of."""
     with seekers((A, B, C, D), tmp_path) as simulation:
         for address in (A, B, C):
@@ -123,10 +123,10 @@ def test_a_founder_that_lost_its_disk_is_admitted_again(tmp_path: Path, named: t
 
 def wild(folder: Path, seed: int) -> tuple[int, int]:
     """Five nodes, of which three at a time found a group, are told anything; how many groups there are in the end,
-    and how many nodes took themselves for founders."""
+    and how many nodes took themselves for initial members."""
     chance = random.Random(seed)
     everybody = (A, B, C, D, E)
-    usual, trust = chance.sample(everybody, FOUNDERS), chance.choice((0.0, 0.5, 0.9))
+    usual, trust = chance.sample(everybody, INITIAL_MEMBERS), chance.choice((0.0, 0.5, 0.9))
     with seekers((A, B, C, D, E), folder / str(seed), seed=seed) as simulation:
         for _ in range(25):
             address = chance.choice((A, B, C, D, E))
@@ -150,8 +150,8 @@ def wild(folder: Path, seed: int) -> tuple[int, int]:
         simulation.heal()
         simulation.run(10)
         clusters = {simulation.members[each].log.get_meta("cluster_id") for each in led(simulation)}
-        founders = sum(bool(simulation[each].members.index) for each in (A, B, C, D, E))
-    return len(clusters), founders
+        initial_members = sum(bool(simulation[each].members.index) for each in (A, B, C, D, E))
+    return len(clusters), initial_members
 
 
 @pytest.mark.slow
@@ -164,11 +164,11 @@ def test_whatever_nodes_are_told_there_is_one_group_at_most(tmp_path: Path) -> N
     assert sum(groups for groups, _ in ended) > 0, "nothing ever came to be"
 
 
-def test_without_the_rule_that_all_founders_must_be_there_two_groups_come_to_be(
+def test_without_the_rule_that_all_initial_members_must_be_there_two_groups_come_to_be(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So the tests above can fail."""
-    monkeypatch.setattr(Founding, "in_progress", False)
+    monkeypatch.setattr(Bootstrapping, "in_progress", False)
     with pytest.raises(AssertionError), seekers((A, B, C, D), tmp_path) as simulation:
         for address, named in ((A, (A, B, C)), (B, (A, B, C)), (C, (A, C, D)), (D, (A, C, D))):
             tell(simulation, address, named)

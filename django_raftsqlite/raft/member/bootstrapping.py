@@ -1,4 +1,4 @@
-"""The safety rules for a founding member with an empty log. Such a log may be new, or on a replaced disk."""
+"""The safety rules for an initial member with an empty log. Such a log may be new, or on a replaced disk."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from ..storage.log import RaftLog
 from .admission import Admission
 
 
-class Founding:
-    """Keeps a founder with a lost disk from starting a second cluster, or from electing a member that lacks entries.
+class Bootstrapping:
+    """Keeps a new member with a lost disk from starting a second cluster, or from electing a member that lacks entries.
 
-    A founder cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The rules end
-    when the log receives an entry. This object belongs to the loop thread.
+    An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The
+    rules end when the log receives an entry. This object belongs to the loop thread.
     """
 
     def __init__(self, config: RaftConfig, log: RaftLog, peers: Peers, admission: Admission) -> None:
@@ -27,10 +27,10 @@ class Founding:
 
     @property
     def in_progress(self) -> bool:
-        """Whether the cluster is still being founded: the log has no entry after the initial one.
+        """Whether the cluster is still being bootstrapped: the log has no entry after the initial one.
 
-        A candidate then needs the pre-votes of *all* founders, not only of a majority. If the cluster exists already,
-        a founder that has its data refuses the pre-vote, and so prevents a second, empty cluster.
+        A candidate then needs the pre-votes of *all* initial members, not only of a majority. If the cluster exists
+        already, an initial member that has its data refuses the pre-vote, and so prevents a second, empty cluster.
         """
         return self._log.last_index <= 1 and self._admission.begins
 
@@ -39,11 +39,12 @@ class Founding:
         return self._log.members.voters - {self._config.address}
 
     def missing(self) -> frozenset[str]:
-        """Return the founders that are not connected yet. A new cluster elects no leader until all are connected.
+        """Return the members that are not connected yet. A new cluster elects no leader until all are connected.
 
         Otherwise a majority of nodes with new disks would found an empty cluster beside the old one, whose data the
-        other members still have. The rule also protects founders whose DNS lookups returned different lists of
-        founders. A node commits to one list permanently, so two lists that share a node cannot both become a cluster.
+        other members still have. The rule also protects initial members whose DNS lookups returned different lists of
+        initial members. A node commits to one list permanently, so two lists that share a node cannot both become a
+        cluster.
         """
         return self._others - self._peers.recognised if self.in_progress else frozenset()
 
@@ -60,7 +61,7 @@ class Founding:
 
     @property
     def may_stand(self) -> bool:
-        """Whether the founding rules allow this member to stand for election now."""
+        """Whether the bootstrapping rules allow this member to stand for election now."""
         if self._listens_first:
             return clock.now() >= self._began + self._config.founding_delay and not self.callers()
         return not self.missing()
@@ -76,12 +77,12 @@ class Founding:
     def may_vote(self, request: Message) -> bool:
         """Return whether this member may vote for a candidate, given that an empty log may mean a lost disk.
 
-        A founder with an empty log votes only if the candidate's log is at least as up to date as every other
-        founder's. With an earlier disk, this founder may have acknowledged entries that the candidate lacks, and any
-        of those that were committed are on another founder too. The candidate cannot be relied on to reject the vote,
-        because it detects a new disk only after the founders' log ids are recorded.
+        An initial member with an empty log votes only if the candidate's log is at least as up to date as every other
+        initial member's. With an earlier disk, this initial member may have acknowledged entries that the candidate
+        lacks, and any of those that were committed are on another initial member too. The candidate cannot be relied
+        on to reject the vote, because it detects a new disk only after the initial members' log ids are recorded.
         """
-        if not self.in_progress or request["last_log_index"] <= 1:  # an empty candidate needs all founders anyway
+        if not self.in_progress or request["last_log_index"] <= 1:  # an empty candidate needs all members anyway
             return True
         candidate_end = (request["last_log_term"], request["last_log_index"])
         return all(peer in self._log_ends and self._log_ends[peer] <= candidate_end for peer in self._others)
