@@ -142,7 +142,7 @@ class Host(Protocol):
         """Return the report that this node regularly sends to the other members."""
 
     def may_propose(self) -> bool:
-        """Return whether to propose new entries: not while applying lags far behind, or during a leader handover."""
+        """Return whether to propose new entries: not while applying lags far behind, or during a transfer."""
 
     def order_verification(self) -> None:
         """Submit a log entry that makes all members hash their databases and compare the results."""

@@ -35,7 +35,8 @@ class RaftConfig:
     ``certificate``, ``key``, ``authority``
         PEM paths, all or none. Any of several authorities may have signed a peer's certificate.
     ``reluctant``
-        Whether the member leaves leadership to others if possible; see :class:`~.member.handover.Reluctance`.
+        Whether the member leaves leadership to others if possible; see
+        :class:`~.member.leadership_transfer.Reluctance`.
     ``unlogged``
         The latest index at which the database received content from outside the log, as in a restore; 0 if never.
     ``seeks``

@@ -431,9 +431,9 @@ class RaftDriver:
     def transfer(self, to: str | None) -> None:
         """Start handing leadership to the voter ``to``, or to the most suitable voter if ``to`` is None.
 
-        Only a leader does anything. The view shows whether the handover succeeds.
+        Only a leader does anything. The view shows whether the leadership transfer succeeds.
         """
-        self._with_replica(lambda replica: replica.handover.begin(to))
+        self._with_replica(lambda replica: replica.leadership_transfer.begin(to))
         self._want_settle()
 
     @property
@@ -500,8 +500,8 @@ class RaftDriver:
                 )
 
     def prefer(self, willing: frozenset[str]) -> None:
-        """Set the peers that are willing to lead (not reluctant). A handover of leadership prefers these peers."""
-        self._routinely(lambda replica: replica.handover.prefer(willing))
+        """Set the peers that are willing to lead (not reluctant). A leadership transfer prefers these peers."""
+        self._routinely(lambda replica: replica.leadership_transfer.prefer(willing))
 
     def allow_promotion(self, peers: frozenset[str]) -> None:
         """Allow only ``peers`` to be promoted to voters. Before the first call, every newcomer may be promoted."""
@@ -537,7 +537,7 @@ class RaftDriver:
     @property
     def yielding(self) -> bool:
         """Whether this leader is about to hand over its leadership, so that new proposals should wait briefly."""
-        return self._replica is not None and self._failed is None and self._replica.handover.yielding
+        return self._replica is not None and self._failed is None and self._replica.leadership_transfer.yielding
 
     def fail(self, reason: str) -> None:
         """Stop taking part in the cluster, because the node cannot continue for the given reason.
@@ -669,7 +669,7 @@ class RaftDriver:
         deadline = self.loop.time() + timeout
         while self._successor_is_missing:
             # Retry in a loop: the successor must have the whole log, and new writes may still arrive.
-            self._with_replica(lambda replica: replica.handover.to_whoever_is_ready())
+            self._with_replica(lambda replica: replica.leadership_transfer.to_whoever_is_ready())
             self.settle()
             if self.loop.time() > deadline:
                 logger.warning("No other voter took over the leadership within %.1f seconds", timeout)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from django_raftsqlite.node.process import ProcessNode
-from django_raftsqlite.raft.member.handover import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
+from django_raftsqlite.raft.member.leadership_transfer import CLOSE, HOLD_BACK_TIMEOUTS, RETRY_TIMEOUTS, Reluctance
 from django_raftsqlite.raft.members import ChangeRefused
 from tests.support.nodes import Cluster, eventually, read, write
 from tests.support.simulation import Simulation
@@ -30,7 +30,7 @@ def tell(simulation: Simulation, reluctant: str) -> None:
     """What the nodes tell each other of themselves."""
     for address, member in simulation.members.items():
         if member.replica is not None:
-            member.replica.handover.prefer(frozenset(simulation.addresses) - set(reluctant) - {address})
+            member.replica.leadership_transfer.prefer(frozenset(simulation.addresses) - set(reluctant) - {address})
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -109,7 +109,7 @@ def test_a_reluctant_leader_that_takes_nothing_new_meanwhile_hands_over_under_lo
         for number in range(2000):
             if simulation.leader() == heir:
                 break
-            if not simulation[leader].handover.yielding:
+            if not simulation[leader].leadership_transfer.yielding:
                 simulation.propose(b"%d" % number, leader)
             simulation.run(0.001)
         assert simulation.leader() == heir
@@ -122,20 +122,20 @@ def test_leadership_is_handed_over_to_a_willing_member_if_possible(tmp_path: Pat
             old = simulation.elect()
             simulation.run(0.3)
             heir = simulation.random.choice([a for a in "abcde" if a != old])
-            simulation[old].handover.prefer(frozenset({heir}))
-            assert simulation[old].handover.to_whoever_is_ready()
+            simulation[old].leadership_transfer.prefer(frozenset({heir}))
+            assert simulation[old].leadership_transfer.to_whoever_is_ready()
             simulation.run_until(lambda s=simulation, old=old: s.leader() not in (None, old))
             assert simulation.leader() == heir, f"seed {seed}"
 
 
-def test_the_members_do_not_change_during_a_handover(tmp_path: Path) -> None:
+def test_the_members_do_not_change_during_a_leadership_transfer(tmp_path: Path) -> None:
     """The successor would lack the new entry, and so lose the election."""
     for seed in SEEDS:
         with simulated(tmp_path, seed, reluctant="") as simulation:
             old = simulation.elect()
             simulation.run(0.5)
             heir, term = next(a for a in "abc" if a != old), simulation[old].term
-            simulation.act(old, lambda leader, heir=heir: leader.handover.begin(heir))
+            simulation.act(old, lambda leader, heir=heir: leader.leadership_transfer.begin(heir))
             with pytest.raises(ChangeRefused, match="handing over") as refused:
                 simulation[old].membership.change(lambda members: members.add("d:1", learner=True))
             assert refused.value.passing
@@ -143,13 +143,13 @@ def test_the_members_do_not_change_during_a_handover(tmp_path: Path) -> None:
             assert (simulation.leader(), simulation[heir].term) == (heir, term + 1)
 
 
-def test_the_members_can_change_again_after_a_handover_that_failed(tmp_path: Path) -> None:
+def test_the_members_can_change_again_after_a_leadership_transfer_that_failed(tmp_path: Path) -> None:
     with simulated(tmp_path, 0, reluctant="") as simulation:
         leader = simulation.elect()
         simulation.run(0.5)
         dead = next(a for a in "abc" if a != leader)
         simulation.crash(dead)
-        simulation.act(leader, lambda replica: replica.handover.begin(dead))
+        simulation.act(leader, lambda replica: replica.leadership_transfer.begin(dead))
         simulation.change(lambda members: members.remove(dead))
         simulation.run_until(lambda: dead not in simulation.voters())
         assert simulation.leader() == leader

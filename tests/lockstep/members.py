@@ -27,7 +27,7 @@ from tests.support.simulation import Simulation
 from .applying import Difference
 from .checkout import Checkout
 
-PARTS = frozenset({"admission", "handover", "installation", "membership"})
+PARTS = frozenset({"admission", "leadership_transfer", "installation", "membership"})
 """The attributes of a replica that hold components whose methods are called from outside the replica."""
 
 
@@ -238,7 +238,7 @@ def play(simulation: Simulation, seconds: float) -> int:
             case "stall" if up:
                 simulation.members[chance.choice(up)].stalled_until = simulation.now + chance.choice([0.2, 1.0])
             case "hand over" if leader is not None:
-                simulation.act(leader, lambda replica: replica.handover.begin(None))
+                simulation.act(leader, lambda replica: replica.leadership_transfer.begin(None))
             case "cut" if up:
                 member = simulation.members[chance.choice(up)]
                 member.kept = len(member.state)

@@ -345,7 +345,7 @@ class Machine:
         """Make the node, if it leads, hand leadership over to a voter that is ready."""
         if self.replica is not None:
             driver = self.host._driver
-            driver.call(driver._with_replica, lambda replica: replica.handover.to_whoever_is_ready())
+            driver.call(driver._with_replica, lambda replica: replica.leadership_transfer.to_whoever_is_ready())
 
     def replace_host(self) -> None:
         """Let the host process exit in good order, as a recycled web worker does, and start another."""

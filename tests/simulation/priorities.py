@@ -23,7 +23,7 @@ from .scenario import KINDS, Scenario, make
 from .world import Violation
 
 STEADY, LONGEST_WAIT = 0.5, 4.0
-"""Shorter times than the product's, so that handovers happen in the middle of the faults."""
+"""Shorter times than the product's, so that leadership transfers happen in the middle of the faults."""
 SETTLED = 20.0
 
 
@@ -43,7 +43,7 @@ class Ranked(simulation.Simulation):
     """A simulation whose machines have priorities.
 
     ``priorities`` has each machine's priority, and is drawn from the seed by default. ``handovers`` has the time and
-    the successor of each handover.
+    the successor of each leadership transfer.
     """
 
     def __init__(self, scenario: Scenario, folder: Path, priorities: Sequence[int] | None = None) -> None:
@@ -54,7 +54,7 @@ class Ranked(simulation.Simulation):
         self.handovers: list[tuple[float, str]] = []
 
     def handed_over(self, leader: str, heir: str) -> None:
-        """Check that the successor's priority is higher than the leader's rank, and record the handover."""
+        """Check that the successor's priority is higher than the leader's rank, and record the transfer."""
         if self.machine_at(heir).config.priority <= self.machine_at(leader).rank:
             raise Violation(f"{leader} hands over to {heir}, whose priority is not higher")
         self.handovers.append((self.world.now, heir))
@@ -87,7 +87,7 @@ def ranked(scenario: Scenario, priorities: Sequence[int] | None = None) -> Itera
 
     with (
         mock.patch.multiple(
-            preference, STEADY_SECONDS=STEADY, MAX_WAIT_SECONDS=LONGEST_WAIT, HANDOVER_TIMEOUT_SECONDS=0.5
+            preference, STEADY_SECONDS=STEADY, MAX_WAIT_SECONDS=LONGEST_WAIT, TRANSFER_TIMEOUT_SECONDS=0.5
         ),
         mock.patch.object(preference.Preference, "_hand_over", watched),
         scratch_folder() as folder,
@@ -97,7 +97,7 @@ def ranked(scenario: Scenario, priorities: Sequence[int] | None = None) -> Itera
 
 
 def run(seed: int) -> int:
-    """Run a seed with more crashes than usual, and return the number of handovers. Raises Violation."""
+    """Run a seed with more crashes than usual, and return the number of leadership transfers. Raises Violation."""
     scenario = make(seed, kinds={**KINDS, "kill": 20, "power": 10})
     with ranked(replace(scenario, spared=False)) as made:  # a spared leader would have to lead to the end
         made.run()

@@ -13,7 +13,7 @@ from .priorities import LONGEST_WAIT, STEADY, ranked, run
 from .scenario import Scenario
 
 SEEDS = (soak(1), 2, 20)
-"""Quick ones with handovers; `make soak` runs more."""
+"""Quick ones with leadership transfers; `make soak` runs more."""
 CALM = Scenario(seed=1, nodes=3, seconds=0.0, delay=(0.0005, 0.003), faults=(), clients=0, guests=0, keys=1)
 
 

@@ -69,7 +69,7 @@ class MemberChangeSender(Part):
 
     The leader makes one change at a time. A request is resent until it succeeds, is refused permanently, or times
     out. A request for a change that is already in effect succeeds. ``transferring`` is called on the leader before a
-    handover. Owned by the loop thread.
+    leadership transfer. Owned by the loop thread.
     """
 
     prefix = "node.members_"

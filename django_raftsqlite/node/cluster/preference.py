@@ -29,7 +29,7 @@ MAX_WAIT_SECONDS = 3600.0
 """The longest time, in seconds, for which a voter may be required to be healthy before receiving the leadership.
 
 The required time begins at ``STEADY_SECONDS``. It doubles whenever the voter loses the leadership soon after getting
-it, or a handover to the voter fails.
+it, or a leadership transfer to the voter fails.
 """
 FOLLOWING_STEADY_SECONDS, FOLLOWING_MAX_WAIT_SECONDS = 3.0, 60.0
 """The values that replace ``STEADY_SECONDS`` and ``MAX_WAIT_SECONDS`` in a following cluster.
@@ -41,8 +41,8 @@ SHORT_TENURE_SECONDS = 600.0
 """A voter that loses the leadership within this time must be healthy for twice as long before it leads again."""
 LAG_SECONDS = 2.0
 """The time, in seconds, within which a voter must apply a committed entry to count as healthy."""
-HANDOVER_TIMEOUT_SECONDS = 60.0
-"""The longest time, in seconds, that a handover waits for a moment when no transaction is running."""
+TRANSFER_TIMEOUT_SECONDS = 60.0
+"""The longest time, in seconds, that a leadership transfer waits for a moment when no transaction is running."""
 PAUSE_SECONDS = 3600.0
 """The time, in seconds, for which priorities are ignored after an operator has transferred the leadership."""
 _IN_TRANSIT_SECONDS = 5.0
@@ -80,8 +80,8 @@ class Preference:
     """The policy that hands the leadership to the healthy voter with the highest priority.
 
     Every member tracks the others' health, so that a new leader has the same information as the former one.
-    ``transfer(address)`` begins a handover, and ``announce()`` sends this node's report at once. ``lookup`` provides
-    the leader of a followed cluster. Times are monotonic seconds. Owned by the loop thread.
+    ``transfer(address)`` begins a leadership transfer, and ``announce()`` sends this node's report at once.
+    ``lookup`` provides the leader of a followed cluster. Times are monotonic seconds. Owned by the loop thread.
     """
 
     def __init__(
@@ -171,7 +171,7 @@ class Preference:
             self._due = None
             return
         self._due = now if self._due is None else self._due
-        if not at_work or now - self._due >= HANDOVER_TIMEOUT_SECONDS:
+        if not at_work or now - self._due >= TRANSFER_TIMEOUT_SECONDS:
             self._hand_over(successor, view.term)
 
     def _reaches_less(self, peer: str, report: MemberReport) -> bool:

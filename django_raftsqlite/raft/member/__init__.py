@@ -7,7 +7,7 @@
 - ``membership`` changes the cluster's configuration and handles the messages about membership.
 - ``elections`` decides when an election may begin, with PreVote.
 - ``roundtrips`` measures the round trips to the peers and derives the election timeout.
-- ``handover`` transfers leadership to another voter.
+- ``leadership_transfer`` transfers leadership to another voter.
 - ``reads`` confirms leadership for linearizable reads (ReadIndex).
 - ``leases`` keeps this member's read lease, and grants leases to the others.
 - ``installation`` continues the log after a snapshot.

@@ -15,7 +15,7 @@ from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from .admission import Admission
 from .bootstrapping import Bootstrapping
-from .handover import Reluctance
+from .leadership_transfer import Reluctance
 
 
 class PreVote:

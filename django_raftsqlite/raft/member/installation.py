@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from ..engine.consensus import Consensus
 from ..members import Members
-from .handover import Reluctance
+from .leadership_transfer import Reluctance
 
 if TYPE_CHECKING:
     from .replica import Replica

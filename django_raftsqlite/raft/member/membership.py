@@ -19,8 +19,8 @@ from ..engine.peers import Peers
 from ..members import ID_BYTES, ChangeRefused, Member, Members, Role, check_address
 from ..storage.log import RaftLog
 from .admission import CLUSTER, RENAMED, UNLOGGED, Admission, cluster_id
-from .handover import Handover
 from .installation import Installation
+from .leadership_transfer import LeadershipTransfer
 from .roundtrips import RoundTrips
 
 if TYPE_CHECKING:
@@ -155,7 +155,7 @@ class Membership:
         outbox: Outbox,
         *,
         admission: Admission,
-        handover: Handover,
+        leadership_transfer: LeadershipTransfer,
         installation: Installation,
         round_trips: RoundTrips,
         replica: Replica,
@@ -166,7 +166,7 @@ class Membership:
         self._peers = peers
         self._outbox = outbox
         self._admission = admission
-        self._handover = handover
+        self._leadership_transfer = leadership_transfer
         self._installation = installation
         self._round_trips = round_trips
         self._replica = replica
@@ -204,7 +204,7 @@ class Membership:
         ids = self._peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
-        if self._handover.yielding:  # A successor that lacks the new entry would lose the election.
+        if self._leadership_transfer.yielding:  # A successor that lacks the new entry would lose the election.
             raise ChangeRefused("the leader is handing over to another member; try again", passing=True)
         if request is not None:
             self._confirm(request, changed, heard)
@@ -269,7 +269,7 @@ class Membership:
         if not raft.established or members.index > raft.commit_index:
             return
         if self._address not in members.voters:
-            self._handover.to_whoever_is_ready()
+            self._leadership_transfer.to_whoever_is_ready()
             raft.resign()
             return
         ids = unbound(members, {**self._peers.bindable, self._address: self._log.member_id})

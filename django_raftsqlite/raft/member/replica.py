@@ -21,8 +21,8 @@ from ..storage.motions import Step
 from .admission import Admission
 from .bootstrapping import Bootstrapping
 from .elections import Elections, PreVote
-from .handover import Handover, Reluctance
 from .installation import Installation
+from .leadership_transfer import LeadershipTransfer, Reluctance
 from .leases import Grants, ReadLease
 from .membership import Membership
 from .reads import Done, ReadIndex, ReadRounds
@@ -48,10 +48,11 @@ class Replica:
     the applied index. ``on_commit`` must not raise or call back. While ``accepts_entries()`` returns False, committed
     entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
-    The public parts are ``admission``, ``bootstrapping`` and ``membership`` (the cluster's members), ``handover``
-    (leadership transfer), ``installation`` (snapshots), ``read_lease``, ``grants`` and ``holders`` (read leases), and
-    ``condition`` (the member's visible state). Sessions, the outbox, elections, reads and pings are private. A
-    message that promises durability is only sent after :meth:`flush` or :meth:`tick` has synced the log.
+    The public parts are ``admission``, ``bootstrapping`` and ``membership`` (the cluster's members),
+    ``leadership_transfer`` (leadership transfer), ``installation`` (snapshots), ``read_lease``, ``grants`` and
+    ``holders`` (read leases), and ``condition`` (the member's visible state). Sessions, the outbox, elections, reads
+    and pings are private. A message that promises durability is only sent after :meth:`flush` or :meth:`tick` has
+    synced the log.
 
     ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the current
     role, term, leader or members. Proposals and reads do not set the flag. The driver resets the flag.
@@ -126,7 +127,7 @@ class Replica:
             round_trips=self._round_trips,
             reluctance=self._reluctance,
         )
-        self.handover = Handover(self._raft, self._peers, self._reluctance)
+        self.leadership_transfer = LeadershipTransfer(self._raft, self._peers, self._reluctance)
         self.membership = Membership(
             config,
             log,
@@ -134,7 +135,7 @@ class Replica:
             self._peers,
             self._outbox,
             admission=self.admission,
-            handover=self.handover,
+            leadership_transfer=self.leadership_transfer,
             installation=self.installation,
             round_trips=self._round_trips,
             replica=self,
@@ -405,12 +406,12 @@ class Replica:
         """The seconds until :meth:`tick` should be called.
 
         A tick is due when the next heartbeat or an election may be due, and every half heartbeat while entries wait
-        for delivery or an admission or handover is pending.
+        for delivery or an admission or leadership transfer is pending.
         """
         now = clock.now()
         ticked = now if self._last_tick is None else self._last_tick
         due = ticked + self._heartbeat / 2
-        if not (self._can_apply() or self.admission.waiting or self.handover.in_progress):
+        if not (self._can_apply() or self.admission.waiting or self.leadership_transfer.in_progress):
             due = max(
                 due,
                 min(self._raft.next_step + _DEADLINE_MARGIN_SECONDS, ticked + IDLE_TICK_HEARTBEATS * self._heartbeat),
@@ -437,7 +438,7 @@ class Replica:
             self.log.note_commit()
         self.flush()
         self.announce()
-        self.handover.tick(now)
+        self.leadership_transfer.tick(now)
         if self._elections.forgot():
             self.membership.sessions_stale = True
         self.membership.tick(now)

@@ -13,7 +13,7 @@ from ..config import RaftConfig
 from ..engine.consensus import Consensus
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
-from .handover import Reluctance
+from .leadership_transfer import Reluctance
 
 ROUND_TRIP_FACTOR = 10.0
 """The number of round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""

@@ -10,10 +10,10 @@ import pytest
 
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.cluster.preference import (
-    HANDOVER_TIMEOUT_SECONDS,
     PAUSE_SECONDS,
     SHORT_TENURE_SECONDS,
     STEADY_SECONDS,
+    TRANSFER_TIMEOUT_SECONDS,
     Preference,
     critical_zones,
     promotable,
@@ -108,12 +108,12 @@ def test_short_reigns_double_the_wait_up_to_an_hour_and_a_long_one_resets_it(mem
     assert member.seconds_until_asked() <= STEADY_SECONDS
 
 
-def test_handovers_that_fail_become_rarer(member: Member) -> None:
+def test_leadership_transfers_that_fail_become_rarer(member: Member) -> None:
     assert [member.seconds_until_asked() for _ in range(4)] == pytest.approx([30, 30, 60, 120], abs=1)
 
 
-def test_a_transaction_at_work_delays_the_handover_for_a_limited_time(member: Member) -> None:
-    assert member.run(STEADY_SECONDS + HANDOVER_TIMEOUT_SECONDS - 1, at_work=True) == []
+def test_a_transaction_at_work_delays_the_leadership_transfer_for_a_limited_time(member: Member) -> None:
+    assert member.run(STEADY_SECONDS + TRANSFER_TIMEOUT_SECONDS - 1, at_work=True) == []
     assert member.run(2, at_work=True) == ["b"]
 
 
@@ -151,7 +151,7 @@ def test_a_voter_must_have_reached_every_voter_that_the_leader_reaches_for_the_w
     assert member.seconds_until_asked() == pytest.approx(STEADY_SECONDS, abs=1)
 
 
-def test_a_voter_that_nobody_reaches_prevents_no_handover(member: Member) -> None:
+def test_a_voter_that_nobody_reaches_prevents_no_leadership_transfer(member: Member) -> None:
     member.reports = {"b": {"priority": 2, "reaches": ["a"]}}
     assert member.run(STEADY_SECONDS + 1) == ["b"]
 

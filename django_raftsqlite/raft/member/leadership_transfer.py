@@ -1,7 +1,7 @@
 """Leadership transfer (Raft thesis section 3.10), and the rules for a member that prefers not to lead.
 
 :class:`Reluctance` decides when such a member stands for election anyway, and when to hand leadership over.
-:class:`Handover` sends the request to the successor.
+:class:`LeadershipTransfer` sends the request to the successor.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ HOLD_BACK_TIMEOUTS = 4.0
 The wait is finite, so that a cluster of only reluctant members gets a leader, too.
 """
 CLOSE = 256
-"""The most entries that a successor may lack when a handover begins. A short pause in proposals closes such a gap."""
+"""The most entries that a successor may lack when a transfer begins. A short pause in proposals closes such a gap."""
 RETRY_TIMEOUTS = 10.0
-"""The number of election timeouts between two handover attempts, each of which briefly pauses writes."""
+"""The number of election timeouts between two leadership transfer attempts, each of which briefly pauses writes."""
 
 
 class Reluctance:
@@ -87,11 +87,11 @@ class Reluctance:
         return peer if match == last_index and self.yielding(now) else None
 
     def deposed(self) -> None:
-        """Forget any handover attempt, because this member does not lead or has committed nothing in its term yet."""
+        """Forget any transfer attempt, because this member does not lead or has committed nothing in its term yet."""
         self._attempt = None
 
 
-class Handover:
+class LeadershipTransfer:
     """Transfers this member's leadership, at an operator's request or because the member is reluctant.
 
     Only a member with the whole log can take over, so a transfer may need several attempts while new entries arrive.
@@ -113,7 +113,7 @@ class Handover:
         self._advance()
 
     def tick(self, now: float) -> None:
-        """Start a handover if this leader is reluctant, and retry or expire a requested transfer."""
+        """Start a leadership transfer if this leader is reluctant, and retry or expire a requested transfer."""
         self._yield_leadership(now)
         self._advance()
 
@@ -140,7 +140,7 @@ class Handover:
         return self._raft.transfer(min(ready, default=None))
 
     def prefer(self, willing: frozenset[str]) -> None:
-        """Set the peers that are known not to be reluctant. A handover prefers one of these peers."""
+        """Set the peers that are known not to be reluctant. A leadership transfer prefers one of these peers."""
         self._reluctance.willing = willing
 
     @property
