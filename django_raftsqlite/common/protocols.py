@@ -52,8 +52,8 @@ TRIED_SINCE = 3
 
 CLOCK_TOKENS_SINCE = 4
 """Fencing tokens continue from the wall clock after a restore."""
-MOTIONS_SINCE = 4
-"""The cluster can abort a request. Once the log has held a motion, every member must support this version."""
+ABORT_RECORDS_SINCE = 4
+"""The cluster can abort a request. Once the log has held an abort record, every member must support this version."""
 ORPHANS_SINCE = 4
 """A transaction can commit after it has inserted the missing parent of orphaned rows."""
 REPEATED_SINCE = 4

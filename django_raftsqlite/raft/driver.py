@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 
 from ..common import files
-from ..common.protocols import FLAT_SINCE, MOTIONS_SINCE
+from ..common.protocols import ABORT_RECORDS_SINCE, FLAT_SINCE
 from ..common.shortages import is_shortage
 from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
@@ -30,8 +30,8 @@ from .net.handshake import Difference, Facts, Hello, Identity
 from .net.history import FACT, committed, log_end, marks, parting
 from .net.session import PeerFault
 from .net.transport import Transport
+from .storage.abort_records import AbortRecord, Step, Verdict, verdicts
 from .storage.log import LogFault, RaftLog, StateMismatch
-from .storage.motions import Motion, Step, Verdict, verdicts
 from .thread import LoopThread, lower_switch_interval
 
 logger = logging.getLogger("django_raftsqlite.raft")
@@ -172,7 +172,7 @@ class RaftDriver:
         return place
 
     def move(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
+        """Append a record, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
         """
@@ -180,20 +180,20 @@ class RaftDriver:
         self._want_settle()
 
     @property
-    def motions(self) -> Sequence[Motion]:
-        """The motions in the log, committed or not."""
-        return () if self._log is None else self._log.motions
+    def abort_records(self) -> Sequence[AbortRecord]:
+        """The abort records in the log, committed or not."""
+        return () if self._log is None else self._log.abort_records
 
     def verdicts(self) -> dict[int, Verdict] | None:
         """Return the state of each abort that is pending or was decided, keyed by the index of the entry to abort.
 
-        Withdrawn aborts are omitted. A motion counts as committed only once it is also on this member's disk. Return
-        None if the log is unusable.
+        Withdrawn aborts are omitted. An abort record counts as committed only once it is also on this member's disk.
+        Return None if the log is unusable.
         """
         log, replica = self._log, self._replica
         if log is None or replica is None or log.fault is not None:
             return None
-        return verdicts(log.motions, min(replica.commit_index, log.durable_index)) if log.motions else {}
+        return verdicts(log.abort_records, min(replica.commit_index, log.durable_index)) if log.abort_records else {}
 
     def members_since(self, index: int) -> set[Member]:
         """Return all members of the configuration in force at ``index``, and of every later configuration."""
@@ -555,8 +555,8 @@ class RaftDriver:
         log.synced = self._listener.on_sync
         check_members(config, log)
         check_decision(log, self._applied)
-        if log.had_motions:
-            self._supported = max(self._supported, MOTIONS_SINCE)
+        if log.had_abort_records:
+            self._supported = max(self._supported, ABORT_RECORDS_SINCE)
         if config.listens:
             lower_switch_interval()
             self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
@@ -819,8 +819,8 @@ class RaftDriver:
                 replica.eventful = False
                 self._routinely(self._check_removal)
                 self._follow_contacts()
-                if replica.log.had_motions:
-                    self.require_protocol(MOTIONS_SINCE)
+                if replica.log.had_abort_records:
+                    self.require_protocol(ABORT_RECORDS_SINCE)
             self._deliver()
             if replica is not None and (eventful or replica.eventful):
                 self._announce()

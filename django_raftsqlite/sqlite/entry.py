@@ -364,7 +364,7 @@ SINCE = {
     ItemKind.CLAIM_BACKUP: protocols.CLAIM_BACKUP_SINCE,
     ItemKind.LEAVE_ARCHIVE: protocols.LEAVE_ARCHIVE_SINCE,
     ItemKind.LOCK: protocols.LOCKS_SINCE,
-    ItemKind.ABORT: protocols.MOTIONS_SINCE,
+    ItemKind.ABORT: protocols.ABORT_RECORDS_SINCE,
     ItemKind.REFUSAL: protocols.LOCK_MANAGER_SINCE,
     ItemKind.LOCK_STATE: protocols.LOCK_MANAGER_SINCE,
 }

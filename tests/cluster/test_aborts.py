@@ -235,7 +235,7 @@ def test_an_operator_aborts_while_the_nodes_run_and_the_member_that_was_away_fol
         left_stuck(nodes, leader, (leader, other))
         with pytest.raises(CommandError, match="add --yes"):
             raft_abort(nodes.nodes[other], yes=False)
-        assert not nodes.host(leader)._driver.motions
+        assert not nodes.host(leader)._driver.abort_records
         printed = raft_abort(nodes.nodes[other])
         assert "poison" in printed and nodes.peers[away] in printed and "is aborted" in printed
         eventually(lambda: nodes.nodes[leader].status()["aborted"], "it continues")
@@ -289,7 +289,7 @@ def test_an_operator_loses_later_transactions_only_with_a_further_flag(tmp_path,
         node = nodes.nodes[stuck[0]]
         with pytest.raises(CommandError, match=r"(?s)2 later transactions, from 20.* UTC.*raft retry.*rsync -a "):
             raft_abort(node)
-        assert not any(nodes.host(each)._driver.motions for each in stuck)
+        assert not any(nodes.host(each)._driver.abort_records for each in stuck)
         assert "2 later transactions" in raft_abort(node, lose_later_writes=True)
         eventually(lambda: node.status()["stuck"] is None, "it continues")
         write(node, "INSERT INTO t VALUES ('after')")
@@ -327,7 +327,7 @@ def test_a_new_disk_does_not_speak_for_the_lost_one(tmp_path, poison):
         eventually(lambda: all(host._aborts.blocked_entry for host in map(nodes.host, range(3))), "all are stuck")
         eventually(lambda: all(m["stuck"] for m in nodes.nodes[able - 1].status()["members"]), "all have said so")
         assert nodes.peers[able] in undecided(nodes.nodes[able - 1])["text"]
-        assert not nodes.host(able - 1)._driver.motions
+        assert not nodes.host(able - 1)._driver.abort_records
 
 
 def test_after_a_power_failure_an_acknowledged_write_is_not_aborted(tmp_path, poison):

@@ -97,8 +97,8 @@ class Checks:
             return
         if replica.is_leader and replica.log._vote is None and machine.process.loop.in_callback:
             return  # The loop is preempted between adopting a term and stepping down, which no other thread sees.
-        if replica.is_leader and replica.log.motions:
-            self.simulation.poisons.moved(replica.log.motions[-1])
+        if replica.is_leader and replica.log.abort_records:
+            self.simulation.poisons.moved(replica.log.abort_records[-1])
         if replica.is_leader and replica.log.members.index > replica.commit_index:
             self.simulation.changes.changing()
         place = (replica.is_leader, replica.term)

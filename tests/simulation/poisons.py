@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.raft.storage.motions import Motion, Step
+from django_raftsqlite.raft.storage.abort_records import AbortRecord, Step
 from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.replay.summary import requests_in
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 MEANWHILE = ("kill", "power", "kill_in_call", "isolate", "halves", "stall", "transfer", "join", "wipe", "restore")
-"""The kinds of fault that may immediately follow a motion."""
+"""The kinds of fault that may immediately follow an abort record."""
 OPERATOR_EVERY = 3.0
 AT_COMMIT = 0.3
 """The share of poisons that strike at COMMIT."""
@@ -65,13 +65,19 @@ class Poisons:
         self._waiting: list[tuple[Fault, str]] = []
         self._seen: set[RequestId] = set()
         self._poisons: dict[RequestId, Poison] = {}
-        self._motions: set[Motion] = set()
+        self._abort_records: set[AbortRecord] = set()
         self.deaths = 0
 
     @property
     def aborts(self) -> int:
         """The number of different aborts that leaders have carried."""
-        return len({(motion.subject, motion.payload) for motion in self._motions if motion.step is Step.CARRIED})
+        return len(
+            {
+                (abort_record.subject, abort_record.payload)
+                for abort_record in self._abort_records
+                if abort_record.step is Step.CARRIED
+            }
+        )
 
     def add(self, fault: Fault, kind: str | None = None) -> None:
         """Poison the next request. ``kind`` is one of the following, and is drawn at random by default:
@@ -165,14 +171,14 @@ class Poisons:
         if poison.for_good:
             self._world.after(OPERATOR_EVERY, lambda: self._operate(request))
 
-    def moved(self, motion: Motion) -> None:
-        """Handle a new motion in a leader's log: this is the worst moment to inject a fault or to free disk space."""
-        if motion in self._motions:
+    def moved(self, abort_record: AbortRecord) -> None:
+        """Handle a new abort record in a leader's log: this is the worst moment to inject a fault or to free disk space."""
+        if abort_record in self._abort_records:
             return
-        self._motions.add(motion)
+        self._abort_records.add(abort_record)
         simulation, chance = self._simulation, self._random
-        self._world.note(f"motion {motion.index}: {motion.step.name} about {motion.subject}")
-        if motion.step is Step.PROPOSED and chance.random() < 0.5:
+        self._world.note(f"motion {abort_record.index}: {abort_record.step.name} about {abort_record.subject}")
+        if abort_record.step is Step.PROPOSED and chance.random() < 0.5:
             self._relieve(chance.choice(simulation.there))
         if chance.random() < 0.5 and simulation.checks.spared is None:
             who = chance.choice([-1, chance.randrange(len(simulation.machines))])

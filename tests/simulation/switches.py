@@ -39,10 +39,10 @@ from django_raftsqlite.raft.member.installation import Installation
 from django_raftsqlite.raft.member.reads import ReadIndex, ReadRounds
 from django_raftsqlite.raft.member.replica import Replica
 from django_raftsqlite.raft.members import Members
+from django_raftsqlite.raft.storage.abort_records import Step
 from django_raftsqlite.raft.storage.flatfile import FlatFile
 from django_raftsqlite.raft.storage.log import RaftLog
 from django_raftsqlite.raft.storage.milestones import Milestones
-from django_raftsqlite.raft.storage.motions import Step
 from django_raftsqlite.sqlite.file.foreign_writes import Watch
 from django_raftsqlite.sqlite.replay import machine
 from django_raftsqlite.sqlite.replay.ledger import Ledger

@@ -57,7 +57,7 @@ def cluster():
     with scripted(timeout=5.0) as made, pytest.MonkeyPatch.context() as patched:
         for each, value in zip(real, values, strict=True):
             patched.setattr(*each, value)
-        patched.setattr(made.poisons, "moved", lambda _motion: None)
+        patched.setattr(made.poisons, "moved", lambda _abort_record: None)
         yield made
 
 
@@ -128,7 +128,7 @@ def test_an_older_member_that_is_stuck_earlier_is_named_and_an_operator_can_abor
     cluster.poisons.add(FOR_GOOD, "error")
     cluster.do(cluster.first, insert("poison"))
     host = cluster.first.host
-    assert not host._driver.motions
+    assert not host._driver.abort_records
 
     def abort(_connection):
         undecided = host.status()["undecided"]

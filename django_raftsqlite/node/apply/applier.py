@@ -20,7 +20,7 @@ from ...common.clock import monotonic
 from ...common.heap import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage, start_thread
-from ...raft.storage.motions import Verdict
+from ...raft.storage.abort_records import Verdict
 from ...sqlite.entry import Base
 from ...sqlite.errors import Distrust, NodeFault, NotBatchable
 from ...sqlite.file.clean_stop import FileIdentity

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.storage.motions import Motion, Step
+from ...raft.storage.abort_records import AbortRecord, Step
 from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
@@ -100,7 +100,7 @@ class Aborts(Part):
     """This member's part in the abort protocol.
 
     Every member reports why it cannot apply an entry, and holds back an entry whose abort is proposed. The leader
-    also writes the motions that propose, carry or withdraw an abort. Safety depends on no state in the leader's
+    also writes the abort records that propose, carry or withdraw an abort. Safety depends on no state in the leader's
     memory: the leader decides from the log and the members' latest reports.
 
     ``complete()`` returns whether the database file still contains every write that it ever contained. Owned by the
@@ -257,8 +257,8 @@ class Aborts(Part):
     # The leader
 
     def _lead(self, view: RaftView) -> None:
-        newest = {motion.subject: motion for motion in self._driver.motions}
-        proposals = [motion for motion in newest.values() if motion.step is Step.PROPOSED]
+        newest = {abort_record.subject: abort_record for abort_record in self._driver.abort_records}
+        proposals = [abort_record for abort_record in newest.values() if abort_record.step is Step.PROPOSED]
         if (
             not proposals
             and self.blocked_entry is None
@@ -270,7 +270,7 @@ class Aborts(Part):
             step = self._closing(proposal, view, reports)
             if step is not None:
                 self._driver.move(step, proposal.subject, proposal.payload)
-        if not proposals and all(motion.index <= view.commit_index for motion in newest.values()):
+        if not proposals and all(abort_record.index <= view.commit_index for abort_record in newest.values()):
             abort = self._due(view, reports)
             if abort is not None:
                 self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
@@ -297,7 +297,7 @@ class Aborts(Part):
                 return Abort(entry, position, Cause(blocked.cause), blocked.reason, blocked.operator)
         return None
 
-    def _closing(self, proposal: Motion, view: RaftView, reports: Mapping[str, MemberReport]) -> Step | None:
+    def _closing(self, proposal: AbortRecord, view: RaftView, reports: Mapping[str, MemberReport]) -> Step | None:
         """Decide whether a proposed abort is carried or withdrawn. Return None to wait for more members' promises."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
@@ -360,7 +360,7 @@ class Aborts(Part):
     def is_aborted(self, entry: int, position: int) -> bool:
         """Return whether the log has a committed decision to abort this request."""
         verdict = (self._driver.verdicts() or {}).get(entry)
-        aborts = [] if verdict is None else [decode_abort(motion.payload) for motion in verdict.carried]
+        aborts = [] if verdict is None else [decode_abort(abort_record.payload) for abort_record in verdict.carried]
         return any(abort is not None and abort.position == position for abort in aborts)
 
     # Information for operators

@@ -15,7 +15,7 @@ from ...common.interruptions import InternalTimeoutError
 from ...common.protocols import ARCHIVE_SINCE, ENCRYPTED_ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.storage.motions import Step
+from ...raft.storage.abort_records import Step
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
@@ -42,7 +42,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 SEGMENT_BYTES = 2 * 1024 * 1024
 """The maximum size of the entries in one segment, before compression. A segment holds at least one entry."""
-MOTION_BYTES = LARGEST // 2
+ABORT_RECORD_BYTES = LARGEST // 2
 """The size limit for a segment (a file of the archive) that contains an aborted request.
 
 Such a segment may exceed SEGMENT_BYTES, because it must also contain the later entry that records the abort.
@@ -422,12 +422,12 @@ class Archiver(Part):
         if not entries:
             return entries
         last = entries[-1][0]
-        for motion in self._driver.motions:
-            if motion.step is Step.CARRIED and motion.subject <= last < motion.index:
-                last = motion.index
+        for abort_record in self._driver.abort_records:
+            if abort_record.step is Step.CARRIED and abort_record.subject <= last < abort_record.index:
+                last = abort_record.index
         if last > applied:
             return ()
-        return entries if last == entries[-1][0] else self._driver.entries(first, last, MOTION_BYTES)
+        return entries if last == entries[-1][0] else self._driver.entries(first, last, ABORT_RECORD_BYTES)
 
     def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
         """Upload a segment, read the segment back to verify the upload, and return None.

@@ -20,8 +20,8 @@ from ...raft.member.bootstrap import decided, note_decision, reset_to_single_vot
 from ...raft.member.bootstrap import readdress as known_at
 from ...raft.members import ChangeRefused
 from ...raft.net.inquiry import who_answers
+from ...raft.storage.abort_records import verdicts
 from ...raft.storage.log import LogFault, RaftLog
-from ...raft.storage.motions import verdicts
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ...sqlite.errors import NodeFault
 from ...sqlite.later_writes import LaterWrites
@@ -290,7 +290,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             if suspect is not None:
                 raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
             note_decision(log, fails.index)
-            verdict = verdicts(log.motions, log.last_index).get(fails.index)
+            verdict = verdicts(log.abort_records, log.last_index).get(fails.index)
             aborts = aborts_in((each.index, each.payload) for each in (verdict.carried if verdict else ()))
             machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
             machine.sync()

@@ -17,8 +17,8 @@ from pysyncobj.config import FAIL_REASON
 from .. import clock
 from ..config import RaftConfig
 from ..members import Member, Members
+from ..storage.abort_records import Step, commit_index_for_follower, decode_abort_record, encode_abort_record
 from ..storage.log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
-from ..storage.motions import Step, commit_index_for_follower, decode_motion, encode_motion
 from .holders import Holders
 from .outbox import Outbox
 from .pinned import MemberNode, NoPoller, Outlet
@@ -38,12 +38,12 @@ FOLLOWER, CANDIDATE, LEADER = library._RAFT_STATE.FOLLOWER, library._RAFT_STATE.
 def payload_of(command: bytes) -> bytes:
     """Return the part of a log entry's bytes (``command``) that is passed to the state machine.
 
-    Only application entries and the motions that make an abort final have such a payload. For all other entries the
-    result is empty.
+    Only application entries and the abort records that make an abort final have such a payload. For all other entries
+    the result is empty.
     """
     if command[:1] == REGULAR:
         return command[1:]
-    return decode_motion(0, command).payload if command[0] == Step.CARRIED else b""
+    return decode_abort_record(0, command).payload if command[0] == Step.CARRIED else b""
 
 
 APPLY_PER_TICK = 2048
@@ -427,13 +427,13 @@ class Consensus(SyncObj):  # type: ignore[misc]
             return None
         return self._append(CONFIGURATION + members.encode())
 
-    def append_motion(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion, which proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
+    def append_abort_record(self, step: Step, subject: int, payload: bytes) -> None:
+        """Append a record, which proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
         """
         if self.is_leader:
-            self._append(encode_motion(step, subject, payload))
+            self._append(encode_abort_record(step, subject, payload))
 
     def _append(self, command: bytes) -> tuple[int, int]:
         index, term = self.log.last_index + 1, self._SyncObj__raftCurrentTerm
@@ -668,8 +668,8 @@ class Consensus(SyncObj):  # type: ignore[misc]
             wanted = progress.open and not progress.behind
             entries = self.log.batch(start, BATCH_BYTES, BATCH_ENTRIES) if wanted else []
             committed = progress.sent_commit
-            if self.log.motions:
-                committed = commit_index_for_follower(self.log.motions, committed, start - 1 + len(entries))
+            if self.log.abort_records:
+                committed = commit_index_for_follower(self.log.abort_records, committed, start - 1 + len(entries))
             sent = self._outbox.send(
                 peer,
                 {

@@ -16,8 +16,8 @@ from ..engine.filter import ADMISSION, ANSWERS, REQUESTS, Filter, Message, Proto
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from ..members import Members
+from ..storage.abort_records import Step
 from ..storage.log import MAX_ENTRY, RaftLog
-from ..storage.motions import Step
 from .admission import Admission
 from .bootstrapping import Bootstrapping
 from .elections import Elections, PreVote
@@ -524,8 +524,8 @@ class Replica:
         return self._raft.append(payload)
 
     def move(self, step: Step, subject: int, payload: bytes) -> None:
-        """Append a motion, an entry that changes how the earlier entry ``subject`` is applied. Leader only."""
-        self._raft.append_motion(step, subject, payload)
+        """Append an abort record, an entry that changes how the earlier entry ``subject`` is applied. Leader only."""
+        self._raft.append_abort_record(step, subject, payload)
 
     def read_index(self, done: Done) -> None:
         """Call ``done`` with a log index that covers every entry committed before this call.

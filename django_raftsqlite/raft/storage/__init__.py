@@ -3,5 +3,5 @@
 - ``log`` stores the entries, term, vote and members in a SQLite file.
 - ``flatfile`` holds the newest entries, so that an append costs one write and one sync.
 - ``milestones`` records the first entry of each term, so that truncated logs can still be compared.
-- ``motions`` defines the entries that change how an earlier, committed entry is applied.
+- ``abort_records`` defines the entries that change how an earlier, committed entry is applied.
 """

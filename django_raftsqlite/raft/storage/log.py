@@ -23,8 +23,8 @@ from ...common.priority import PRIORITY
 from ...common.unhooked import UnhookedConnection
 from ..members import Members
 from . import flatfile
+from .abort_records import STEPS, AbortRecord, Step, decode_abort_record
 from .milestones import Milestones
-from .motions import STEPS, Motion, Step, decode_motion
 
 Entry = tuple[bytes, int, int]
 """A log entry as (command, index, term), in pysyncobj's order. The command is a type byte and the payload."""
@@ -47,10 +47,10 @@ They keep the log writable if the application's database briefly fills the disk.
 _CHECKPOINT_FRAMES = 1000  # SQLite's own default
 
 _APPLICATION_ID = 0x52665371
-_APPLICATION_ID_MOTIONS = 0x52665372
-"""The SQLite ``application_id`` of a log file that has ever held a motion.
+_APPLICATION_ID_ABORT_RECORDS = 0x52665372
+"""The SQLite ``application_id`` of a log file that has ever held an abort record.
 
-Older releases would mistake a motion for an empty entry; this id makes them refuse the log.
+Older releases would mistake an abort record for an empty entry; this id makes them refuse the log.
 """
 _FORMAT = 2
 _FORMAT_FLAT = 3
@@ -156,9 +156,9 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     ``members`` is the newest configuration in the log, committed or not. A configuration is in force from the moment
     its entry is written, for as long as the entry exists (Raft thesis section 4.1). The configuration in force at
-    ``first_index`` is stored beside the entries. ``motions`` lists the log's motions, committed or not;
-    ``had_motions`` stays true after the motions are truncated. ``found_index`` is the last index at the time when the
-    log was opened.
+    ``first_index`` is stored beside the entries. ``abort_records`` lists the log's abort records, committed or not;
+    ``had_abort_records`` stays true after the abort records are truncated. ``found_index`` is the last index at the
+    time when the log was opened.
 
     After one method has raised LogFault, all others raise LogFault too. Only one thread uses an instance. ``synced``
     is called with the duration of each fsync in seconds. ``changed`` is called after each new entry, term or commit
@@ -187,7 +187,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._tail_size = 0
         self._block: list[Entry] = []
         self._configurations: list[Members] = []
-        self.motions: list[Motion] = []
+        self.abort_records: list[AbortRecord] = []
         self._wal_path = path.with_name(f"{path.name}-wal")
         self._flat_path = path.with_name(f"{path.name}-flat")
         self._flat: flatfile.FlatFile | None = None
@@ -221,8 +221,8 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._execute("PRAGMA wal_autocheckpoint=0")  # see _maintain_wal
         self._execute("BEGIN EXCLUSIVE")
         (application,), (version,) = self._execute("PRAGMA application_id") + self._execute("PRAGMA user_version")
-        self.had_motions: bool = application == _APPLICATION_ID_MOTIONS
-        if self.had_motions:
+        self.had_abort_records: bool = application == _APPLICATION_ID_ABORT_RECORDS
+        if self.had_abort_records:
             application = _APPLICATION_ID
         if (application, version) == (0, 0):
             for statement in _SCHEMA.strip().split(";\n"):
@@ -269,15 +269,15 @@ class RaftLog(Journal):  # type: ignore[misc]
         if last is not None:
             self._remember(self.entry(last))
         self._read_members()
-        self._read_motions()
+        self._read_abort_records()
 
-    def _read_motions(self) -> None:
-        if self.had_motions:
+    def _read_abort_records(self) -> None:
+        if self.had_abort_records:
             steps = bytes([min(Step)]), bytes([max(Step)])
             rows = self._execute(
                 "SELECT idx FROM entry WHERE substr(command, 1, 1) BETWEEN ? AND ? ORDER BY idx", steps
             )
-            self.motions = [decode_motion(index, self.entry(index)[0]) for (index,) in rows]
+            self.abort_records = [decode_abort_record(index, self.entry(index)[0]) for (index,) in rows]
 
     def _take_in_flat_file(self) -> None:
         """Copy into SQLite the entries that the previous process appended only to the "-flat" file beside the log.
@@ -420,16 +420,16 @@ class RaftLog(Journal):  # type: ignore[misc]
         self.changed()
 
     def _track_special_entry(self, command: bytes, idx: int) -> None:
-        """Update the configurations or motions if the new entry is a configuration or a motion."""
+        """Update the configurations or abort records if the new entry is a configuration or an abort record."""
         if command[:1] == CONFIGURATION:
             try:
                 self._put_members(Members.decode(idx, command[1:]))
             except ValueError as error:
                 raise self._fail(f"a leader sent invalid entries: {error}") from error
         elif command[:1] in STEPS:
-            self.motions.append(decode_motion(idx, command))
-            self._write(f"PRAGMA application_id={_APPLICATION_ID_MOTIONS}", ())
-            self.had_motions = True
+            self.abort_records.append(decode_abort_record(idx, command))
+            self._write(f"PRAGMA application_id={_APPLICATION_ID_ABORT_RECORDS}", ())
+            self.had_abort_records = True
 
     def sync(self) -> None:
         """Make all writes durable, with one fsync.
@@ -614,7 +614,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._write(_INSERT, (index, term, _checksum(command, index, term), command))
         self._begin_at(index)
         self._write("DELETE FROM members", ())
-        self._configurations, self.motions = [], []
+        self._configurations, self.abort_records = [], []
         if members.index:
             self._put_members(members)
         self._tail, self._tail_size, self._block = {}, 0, []
@@ -630,7 +630,7 @@ class RaftLog(Journal):  # type: ignore[misc]
     def _begin_at(self, index: int) -> None:
         self.set_meta("first_index", b"%d" % index)
         self.first_index = index
-        self.motions = [motion for motion in self.motions if motion.index > index]
+        self.abort_records = [abort_record for abort_record in self.abort_records if abort_record.index > index]
 
     @property
     def used_bytes(self) -> int:
@@ -826,7 +826,7 @@ class RaftLog(Journal):  # type: ignore[misc]
         if self._configurations and self._configurations[-1].index >= index:
             self._write("DELETE FROM members WHERE idx >= ?", (index,))
             self._configurations = [known for known in self._configurations if known.index < index]
-        self.motions = [motion for motion in self.motions if motion.index < index]
+        self.abort_records = [abort_record for abort_record in self.abort_records if abort_record.index < index]
         if self.milestones.drop(index):
             self.set_meta(_MILESTONES, self._packed_milestones())
         for gone in range(max(index, self._tail_first), self.last_index + 1):

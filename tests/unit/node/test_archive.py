@@ -136,7 +136,7 @@ class FakeLog:
 class Member:
     """An archiver whose jobs run when they are asked for. This stands in for its driver and its applier."""
 
-    motions = ()
+    abort_records = ()
     config = SimpleNamespace(address="me", log=Path("/nonexistent/log"))
 
     def __init__(self, store: MemoryStore, log: FakeLog, key: KeyFile = NO_KEY) -> None:

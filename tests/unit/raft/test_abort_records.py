@@ -1,4 +1,4 @@
-"""Motions stay with their entries in the log, and hold back the entry that they are about."""
+"""Abort records stay with their entries in the log, and hold back the entry that they are about."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from contextlib import closing
 import apsw
 
 from django_raftsqlite.raft.storage import log as raft_log
-from django_raftsqlite.raft.storage.log import RaftLog
-from django_raftsqlite.raft.storage.motions import (
-    Motion,
+from django_raftsqlite.raft.storage.abort_records import (
+    AbortRecord,
     Step,
     Verdict,
     commit_index_for_follower,
-    encode_motion,
+    encode_abort_record,
     verdicts,
 )
+from django_raftsqlite.raft.storage.log import RaftLog
 
-PROPOSED, CARRIED = Motion(7, Step.PROPOSED, 5, b"x"), Motion(9, Step.CARRIED, 5, b"x")
+PROPOSED, CARRIED = AbortRecord(7, Step.PROPOSED, 5, b"x"), AbortRecord(9, Step.CARRIED, 5, b"x")
 
 
 def test_an_entry_is_held_until_the_end_of_its_proposal_is_committed():
@@ -29,30 +29,30 @@ def test_an_entry_is_held_until_the_end_of_its_proposal_is_committed():
     assert verdicts([PROPOSED, CARRIED, PROPOSED._replace(index=10)], 10) == {5: Verdict(True, 10, (CARRIED,))}
 
 
-def test_a_follower_hears_of_the_commit_only_with_all_motions():
+def test_a_follower_hears_of_the_commit_only_with_all_abort_records():
     assert [commit_index_for_follower([PROPOSED, CARRIED], 12, held) for held in (5, 8, 9)] == [4, 4, 12]
 
 
-def test_motions_outlive_a_restart_and_go_with_their_entries(tmp_path):
+def test_abort_records_outlive_a_restart_and_go_with_their_entries(tmp_path):
     path = tmp_path / "log"
     with closing(RaftLog(path)) as log:
         log.use_flat_file()
         for index in range(1, 7):
             log.add(b"\0entry", index, 1)
         log.sync()
-        log.add(encode_motion(Step.PROPOSED, 5, b"x"), 7, 1)
-        log.add(encode_motion(Step.CARRIED, 5, b"x"), 8, 1)
+        log.add(encode_abort_record(Step.PROPOSED, 5, b"x"), 7, 1)
+        log.add(encode_abort_record(Step.CARRIED, 5, b"x"), 8, 1)
         log.sync()
     with closing(RaftLog(path)) as log:
-        assert log.motions == [PROPOSED, CARRIED._replace(index=8)]
+        assert log.abort_records == [PROPOSED, CARRIED._replace(index=8)]
         log.add(b"\1", 8, 2)
-        assert log.motions == [PROPOSED]
+        assert log.abort_records == [PROPOSED]
         log.sync()
         log.setRaftCommitIndex(8)
         log.compact(8)
         log.sync()
-        assert log.motions == []
+        assert log.abort_records == []
     with closing(RaftLog(path)) as log:
-        assert log.had_motions
+        assert log.had_abort_records
     with closing(apsw.Connection(str(path))) as connection:
         assert connection.pragma("application_id") != raft_log._APPLICATION_ID, "older releases refuse it"
