@@ -9,8 +9,8 @@ docs/design/storage.md has the design. These rules span several modules:
 - A digest covers all earlier entries, so the last comparison of a replay decides. A leader that diverged for a moment
   thus blocks no later restore. An entry has no digest if a release before 0.3.0 archived it, or if the leader no
   longer had the digest in memory.
-- An abort may lie far behind its entry. So a restore to a moment searches for aborts up to the next backup, unless
-  the local node knows that there is none.
+- An abort may lie far behind its entry. So a restore to a point in time searches for aborts up to the next backup,
+  unless the local node knows that there is none.
 - A time behind the end of an earlier archive is accepted only if the later archive shows no write until then.
 - A site's databases are restored after all their states are checked, and the uploads before the rows that name them.
 - A drill checks only the newest two backups, and fails if the newest is older than the current archive. It calls the

@@ -38,8 +38,8 @@ _BEGINNINGS = frozenset({ItemKind.BEGIN_ARCHIVE, ItemKind.LINEAGE})
 _WRITES = frozenset({ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind.SEEN, ItemKind.RESTORE})
 
 
-class NoMoment(Exception):
-    """The state of that moment cannot be restored. The text says why."""
+class UnreachableTarget(Exception):
+    """The state of that point in time cannot be restored. The text says why."""
 
 
 class End(NamedTuple):
@@ -53,7 +53,7 @@ class Log:
     """The archive of one cluster's log in a place, and the digests that the cluster's backups record.
 
     ``left`` is as for :class:`~.ownership.Owner`: from where an archive was left, the next one continues. Raises
-    NoMoment if it is not complete, UnusableKey, and PlaceError.
+    UnreachableTarget if it is not complete, UnusableKey, and PlaceError.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class Log:
         if not names:
             return True
         begun = False
-        with suppress(NoMoment):
+        with suppress(UnreachableTarget):
             for _, _, payload in self.entries(names[0].first):
                 kinds = {item.kind for item in decode_entry(payload).items} if payload else set()
                 if not (begun := begun or bool(kinds & _BEGINNINGS)):
@@ -135,7 +135,8 @@ class Log:
         """Yield the entries from ``first`` on, without a gap and each once, up to the end of what is archived.
 
         The archive may end in an incomplete segment. Two leaders may have archived the same entries. If their
-        segments differ, two databases have shared the archive, and NoMoment is raised at the first difference.
+        segments differ, two databases have shared the archive, and UnreachableTarget is raised at the first
+        difference.
         """
         return (entry for entry, _ in self.with_digests(first))
 
@@ -160,7 +161,7 @@ class Log:
             if name.last < wanted:
                 continue
             if name.first > wanted:
-                raise NoMoment(
+                raise UnreachableTarget(
                     f"the archive lacks the log entries {wanted} to {name.first - 1}{broken}. The last state before "
                     f"that gap is --to-index {wanted - 1}"
                 )
@@ -176,7 +177,7 @@ class Log:
                 if entry[0] > self._last:
                     return
                 if entry[0] == parted:
-                    raise NoMoment(
+                    raise UnreachableTarget(
                         "this database and a copy of it wrote to the same archive, and their entries cannot be told "
                         f"apart from log index {parted} on: restore an earlier state with --to-index"
                     )
@@ -210,8 +211,8 @@ class Log:
     def aborts(self, first: int, last: float = inf, without: range = range(0)) -> dict[int, dict[int, Abort]]:
         """Return the aborts from ``first`` to ``last``, keyed by the aborted entry and then by their own index.
 
-        An abort comes after its entry, and may come after the moment that is restored. The log indexes ``without``
-        are known to hold none, so their segments are not read.
+        An abort comes after its entry, and may come after the point in time that is restored. The log indexes
+        ``without`` are known to hold none, so their segments are not read.
         """
         found = {} if self._next is None else self._next.aborts(max(first, int(self._last) + 1), last, without)
         for name in self.segments(first, last):

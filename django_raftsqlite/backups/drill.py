@@ -22,9 +22,9 @@ from .archived_log import Log, upload_seconds
 from .exporting import export
 from .keeping import choose, find_backups
 from .manifest import SUFFIX, Manifest
-from .moments import Kept, Reached, Target, replay
 from .ownership import Owner, OwnerDescription
 from .places import Place
+from .point_in_time import Kept, Reached, Target, replay
 from .progress import SILENT, Progress
 from .restoring import RestoreFailed, fetch_backup, restore_errors
 from .taking import scratch_folder

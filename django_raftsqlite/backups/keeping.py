@@ -72,11 +72,11 @@ def find_backups(place: Place) -> list[Found]:
 
 def _oldest_first(manifests: list[Manifest]) -> list[Manifest]:
     """Sort backups by time. Older releases round the time down, so the log index decides within their second."""
-    moments = {each.moment for each in manifests}
+    point_in_time = {each.moment for each in manifests}
 
     def order(manifest: Manifest) -> tuple[datetime, int]:
         second = manifest.moment.replace(microsecond=0)
-        return second if second in moments else manifest.moment, manifest.index
+        return second if second in point_in_time else manifest.moment, manifest.index
 
     return sorted(manifests, key=order)
 
@@ -127,7 +127,7 @@ def prune(
 
 
 def _is_abandoned(name: str, owner: Owner, before: datetime) -> bool:
-    """Return whether an unfinished file is one of the owner's, by its name, and was begun before that moment."""
+    """Return whether an unfinished file is one of the owner's, by its name, and was begun before that time."""
     made = _DEFAULT_NAME.fullmatch(name)
     if made is None or not any(known.startswith(made[2]) for known in owner.backups):
         return False

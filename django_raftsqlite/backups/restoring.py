@@ -19,7 +19,7 @@ from ..node.registry import open_node
 from ..sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
 from ..sqlite.replay.restoring import UnfitFile, prepare
 from ..sqlite.tables import holds_tables
-from .archived_log import NoMoment
+from .archived_log import UnreachableTarget
 from .keeping import NoBackup, fetch
 from .manifest import Manifest
 from .places import Place, PlaceError
@@ -89,7 +89,17 @@ def restore_errors() -> Iterator[None]:
     """Turn the errors of a backup, an archive or a disk into RestoreFailed."""
     try:
         yield
-    except (UnfitFile, NoBackup, NoMoment, UnusableKey, PlaceError, NoSpace, OSError, Error, apsw.Error) as error:
+    except (
+        UnfitFile,
+        NoBackup,
+        UnreachableTarget,
+        UnusableKey,
+        PlaceError,
+        NoSpace,
+        OSError,
+        Error,
+        apsw.Error,
+    ) as error:
         raise RestoreFailed(str(error)) from error
 
 

@@ -1,4 +1,4 @@
-"""Reads a moment as people type it, and refuses one that can mean more than one instant."""
+"""Reads a point in time as people type it, and refuses one that can mean more than one instant."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def parse_duration(text: str) -> timedelta:
     raise ValueError(f'{text!r} is not a length of time, such as 90min, 36h or "2 days"')
 
 
-def parse_moment(text: str, local: tzinfo = UTC) -> datetime:
-    """Parse a moment with its time zone, or one such as "10 min ago". Raises ValueError, with examples.
+def parse_recovery_target(text: str, local: tzinfo = UTC) -> datetime:
+    """Parse a point in time with its time zone, or one such as "10 min ago". Raises ValueError, with examples.
 
     Abbreviations such as CST stand for several time zones, so only those of ``local`` are accepted.
     """

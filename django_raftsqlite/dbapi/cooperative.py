@@ -255,7 +255,7 @@ class CooperativeTransaction(Transaction):
         unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
-        statement = Statement(sql, parameters, *self._moment())
+        statement = Statement(sql, parameters, *self._time_and_seed())
         if (result := self._local_reads.read(statement, self.session.base)) is not None:
             self._latest, self._read_locally_at = sql, monotonic()
             self._record_read(statement, result)
@@ -337,7 +337,7 @@ class CooperativeTransaction(Transaction):
 
     def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
         """Undo the transaction in the dry run, and commit ``writes`` on the same base. Return whether that is certain."""
-        statements = [Statement(*each, *self._moment()) for each in writes]
+        statements = [Statement(*each, *self._time_and_seed()) for each in writes]
         access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         base, deadline = session.base, monotonic() + self._timeout
         while True:

@@ -146,7 +146,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             super().check()
             self._latest, self.inserted, began, waited = sql, None, monotonic(), self._waited + self._locks.waited
             run = LockingStatement(
-                Statement(sql, parameters, *self._moment(), counts=counts), self._locks, nowait=nowait
+                Statement(sql, parameters, *self._time_and_seed(), counts=counts), self._locks, nowait=nowait
             )
             if writes:
                 self._local_reads.note_write(sql)

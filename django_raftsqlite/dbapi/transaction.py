@@ -203,7 +203,7 @@ class Transaction(ABC):
         """
         return self.new_rows.given()
 
-    def _moment(self) -> tuple[int, int]:
+    def _time_and_seed(self) -> tuple[int, int]:
         """Return the current time in milliseconds and a random seed, which make the next statement repeatable.
 
         Only the transaction's first seed is drawn at random. Each later seed is computed from the previous one.
@@ -298,7 +298,7 @@ class Transaction(ABC):
 
     def record(self, sql: str, parameters: Parameters, counts: Counts | None) -> Read:
         """Append a read from the snapshot to the script, and return the script's item."""
-        return self._script.read(Statement(sql, parameters, *self._moment(), counts=counts))
+        return self._script.read(Statement(sql, parameters, *self._time_and_seed(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
         """Record a read that the dry run could not repeat, so that any later revalidation fails with the reason ``why``."""
@@ -533,7 +533,7 @@ class Transaction(ABC):
         transaction. With ``skip_locked``, an empty result is not recorded, so a revalidation may find rows without a
         conflict. With ``nowait``, a locked row raises LeaseTimeout at once.
         """
-        statement = Statement(sql, parameters, *self._moment(), counts=counts)
+        statement = Statement(sql, parameters, *self._time_and_seed(), counts=counts)
         self._latest, self.inserted = sql, None
         try:
             result = self._run(statement, nowait=nowait)
@@ -651,7 +651,7 @@ class Transaction(ABC):
         if self.session is not None:
             self.execute(sql, None, writes=False)
         else:
-            self._script.read(Statement(sql, None, *self._moment())).end(Result(), None)
+            self._script.read(Statement(sql, None, *self._time_and_seed())).end(Result(), None)
 
     def _place(self, name: str) -> int:
         folded = name.lower()

@@ -23,7 +23,7 @@ from ...backups.places import Folder, Place, PlaceError, storage_place
 from ...backups.progress import Progress
 from ...backups.restoring import TIMEOUT_SECONDS, Ready, RestoreFailed, is_empty
 from ...backups.taking import BackupFailed
-from ...backups.times import parse_moment
+from ...backups.times import parse_recovery_target
 from ...cache.restores import caches_to_empty, empty_caches
 from ...checks.compatibility import mismatches
 from ...common.encryption import UnusableKey
@@ -53,7 +53,7 @@ def at_least_one(text: str) -> int:
 def moment(text: str) -> datetime:
     """Parse a point in time, for argparse."""
     try:
-        return parse_moment(text, get_default_timezone())
+        return parse_recovery_target(text, get_default_timezone())
     except ValueError as error:
         raise ArgumentTypeError(str(error)) from error
 

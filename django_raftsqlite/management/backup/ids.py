@@ -7,10 +7,10 @@ from contextlib import closing, suppress
 import apsw
 from django.core.management.base import CommandError
 
-from ...backups.archived_log import NoMoment
+from ...backups.archived_log import UnreachableTarget
 from ...backups.keeping import NoBackup
-from ...backups.moments import written
 from ...backups.places import PlaceError
+from ...backups.point_in_time import written
 from ...backups.restoring import Ready
 from ...common.encryption import UnusableKey
 from ...common.protocols import KEPT_COUNTERS_SINCE
@@ -36,7 +36,7 @@ def continue_ids(states: States, state: State, ready: Ready) -> None:
     is_own = states.is_own(state.base)
     is_known, until = is_own and all(highest.get(name, 0) >= last for name, last in restored.items()), state.moment
     if restored and not (is_known and state.base.lineage == status["lineage"]):
-        with suppress(CommandError, NoMoment, NoBackup, NoSpace, UnusableKey, PlaceError, OSError):
+        with suppress(CommandError, UnreachableTarget, NoBackup, NoSpace, UnusableKey, PlaceError, OSError):
             until, is_known = states.replay_rest(state, ready.path.parent, note), is_own
     keep_counters(ready.path, highest)
     if restored and not is_known:

@@ -12,8 +12,8 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError
 
 from ...backups.manifest import Manifest
-from ...backups.moments import NEWEST, Target, written
 from ...backups.ownership import record_source
+from ...backups.point_in_time import NEWEST, Target, written
 from ...backups.restoring import catch_up, from_fetched
 from ...exceptions import NotSupportedError
 from ...storage import GroupStorage
@@ -28,7 +28,7 @@ from .states import ID_LENGTH, State, States
 
 
 class Step(NamedTuple):
-    """A cluster, and the moment that it is restored to. Without a ``target``, it gets its newest backup."""
+    """A cluster, and the point in time that it is restored to. Without a ``target``, it gets its newest backup."""
 
     states: States
     target: Target | None

@@ -13,12 +13,12 @@ from tempfile import TemporaryDirectory
 import apsw
 from django.core.management.base import CommandError
 
-from ...backups.archived_log import End, NoMoment, upload_seconds
+from ...backups.archived_log import End, UnreachableTarget, upload_seconds
 from ...backups.keeping import DamagedBackup, Found, choose, find_backups
 from ...backups.manifest import Manifest
-from ...backups.moments import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.ownership import Owner, OwnerDescription
 from ...backups.places import Place
+from ...backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...common.encryption import UnusableKey
 from ...common.wording import seconds
@@ -124,7 +124,8 @@ class States:
     def fetcher(self, target: Target | None) -> Callable[[Path], State]:
         """Return a function that writes the state of ``target`` to a file, or the newest backup for None.
 
-        Raises CommandError, NoBackup or PlaceError. The function raises what :func:`~...backups.moments.replay` does.
+        Raises CommandError, NoBackup or PlaceError. The function raises what :func:`~...backups.point_in_time.replay`
+        does.
         """
         if target is not None and target.time is not None and target.time > datetime.now(UTC):
             raise CommandError(f"{target} is in the future")
@@ -170,18 +171,18 @@ class States:
         """
         kept, newest = self._kept(), self.newest()
         if kept is None or newest.archive is None:
-            raise NoMoment("there is no archive")
+            raise UnreachableTarget("there is no archive")
         self._wait_for_archive(kept, NEWEST)
         if newest == state.base and kept.log_of(newest.archive).end().last <= state.index:
             return state.moment
         self.cluster.inform("reading the rest of the archive, for the ids that were given out later")
         run = partial(replay, self.cluster.config, target=NEWEST, warn=lambda _: None, observe=observe)
         for base in dict.fromkeys([state.base, newest]):  # the second begins after a gap or a recovery
-            with suppress(NoMoment), TemporaryDirectory(dir=path) as folder:
+            with suppress(UnreachableTarget), TemporaryDirectory(dir=path) as folder:
                 reached = run(replace(kept, backups=[base]), path=Path(folder, "rest.sqlite3"))
                 if base.archive == newest.archive and reached.index >= newest.index:
                     return reached.time or base.moment
-        raise NoMoment("the archive has a gap")
+        raise UnreachableTarget("the archive has a gap")
 
     def _kept(self) -> Kept | None:
         archive, owner = archive_beside(self.cluster, self.place), self.owner
@@ -195,7 +196,7 @@ class States:
         )
 
     def _wait_for_archive(self, kept: Kept, target: Target) -> bool:
-        """Wait for the entries of the moment that a running node has and the archive lacks. Raises CommandError.
+        """Wait for the entries of the time that a running node has and the archive lacks. Raises CommandError.
 
         Return whether a running node has confirmed that the archive lacks none.
         """
@@ -241,7 +242,7 @@ class States:
         warn = self.cluster.warn
         warn(f"Warning: {error}. Going on from {earlier[-1].file}.")
         if (kept := self._kept()) and damaged.archive is not None and earlier[-1].archive == damaged.archive:
-            with suppress(NoMoment):
+            with suppress(UnreachableTarget):
                 return self._replay(replace(kept, backups=earlier), Target(damaged.index), path, current=True)
         warn(f"Warning: no archive leads to {damaged.file}, so the writes since {earlier[-1].time} are missing.")
         for suffix in ("-wal", "-shm"):  # of the failed replay
@@ -253,10 +254,12 @@ class States:
         progress, on_damage = progress_for(self.cluster), self.cluster.warn
         try:
             reached = replay(self.cluster.config, kept, target, path, progress, warn=warn, on_damage=on_damage)
-        except NoMoment as error:
+        except UnreachableTarget as error:
             hidden = [each for each in self.alike if each.origin not in {own.origin for own in self.backups}]
             if hidden:
-                raise NoMoment(f"{error}\nOther databases have backups there, too:{self.listing(hidden)}") from error
+                raise UnreachableTarget(
+                    f"{error}\nOther databases have backups there, too:{self.listing(hidden)}"
+                ) from error
             raise
         time = reached.time or reached.base.moment
         what = f"the state after log index {reached.index}, of {written(time)}"

@@ -8,7 +8,7 @@ from datetime import datetime
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, DatabaseError
 
-from ...backups.moments import written
+from ...backups.point_in_time import written
 from ...common.wording import seconds
 from ...configuration.following import followed_by
 from ...storage import GroupStorage

@@ -13,7 +13,7 @@ from django.core.management.base import CommandError
 from django.db import DatabaseError
 from django.utils.timezone import get_default_timezone
 
-from ...backups.times import parse_moment
+from ...backups.times import parse_recovery_target
 from ...storage.backend import group_storage
 from ...storage.store import Store
 from ...storage.transfer import Transfer
@@ -79,7 +79,7 @@ def _transfer(context: Context, store: Store) -> None:
 
 def _undelete(context: Context, store: Store) -> None:
     try:
-        since = parse_moment(context.options["since"], get_default_timezone())
+        since = parse_recovery_target(context.options["since"], get_default_timezone())
     except ValueError as error:
         raise CommandError(f"--since: {error}") from error
     outcomes = list(store.undelete(since.timestamp()))

@@ -12,7 +12,7 @@ from django.core.management.base import CommandError
 from django.db import connections
 
 from ...backups.exporting import check_target, export, latest_migrations
-from ...backups.moments import NEWEST, Target
+from ...backups.point_in_time import NEWEST, Target
 from ...postgresql.plain_sqlite import SCHEMA, Obstacles, try_schema
 from ...sqlite.determinism.connections import open_for_inspection
 from ..arguments import ARCHIVED, Verbs, add_database

@@ -17,7 +17,7 @@ from django.db import DatabaseError, connections, router, transaction
 from ...backups.exporting import export
 from ...backups.lost_rows import LostRows
 from ...backups.migrations import migrations_between
-from ...backups.moments import Target, written
+from ...backups.point_in_time import Target, written
 from ...backups.restoring import catch_up
 from ...backups.rows import PAST, Past, Row, opened
 from ...backups.taking import scratch_folder
@@ -53,7 +53,7 @@ def add(verbs: Verbs) -> None:
 
 @backup_errors()
 def run(context: Context) -> None:
-    """Restore the moment into a scratch file, and copy the rows from there in one transaction."""
+    """Restore the point in time into a scratch file, and copy the rows from there in one transaction."""
     try:
         model = apps.get_model(context.options["model"])
         keys = [model._meta.pk.to_python(key) for key in context.options["keys"]]

@@ -17,7 +17,7 @@ from django.core.management.base import CommandError
 from django_raftsqlite.backups import archived_log
 from django_raftsqlite.backups.drill import last_drill
 from django_raftsqlite.backups.places import Folder
-from django_raftsqlite.backups.times import parse_duration, parse_moment
+from django_raftsqlite.backups.times import parse_duration, parse_recovery_target
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.registry import close_node, open_node
@@ -324,7 +324,7 @@ def test_a_drill_fails_for_an_old_backup(site: Site) -> None:
     ],
 )
 def test_a_moment_is_read_as_people_type_it(text: str) -> None:
-    assert parse_moment(text, ZoneInfo("Europe/Berlin")) == datetime(2026, 12, 24, 8, tzinfo=UTC)
+    assert parse_recovery_target(text, ZoneInfo("Europe/Berlin")) == datetime(2026, 12, 24, 8, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
@@ -348,10 +348,10 @@ def test_a_moment_is_read_as_people_type_it(text: str) -> None:
 )
 def test_an_unclear_moment_is_refused_with_an_example(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=f"{reason}.*such as 2026-11-20T14:03:00Z"):
-        parse_moment(text, ZoneInfo("Europe/Berlin"))
+        parse_recovery_target(text, ZoneInfo("Europe/Berlin"))
 
 
 def test_a_moment_may_be_counted_back_from_now() -> None:
     assert [parse_duration(text) for text in ("7200s", "120 mins", "2h", "2 Hours")] == [timedelta(hours=2)] * 4
     before = datetime.now(UTC)
-    assert before <= parse_moment("10 minutes ago") + timedelta(minutes=10) <= datetime.now(UTC)
+    assert before <= parse_recovery_target("10 minutes ago") + timedelta(minutes=10) <= datetime.now(UTC)

@@ -26,10 +26,10 @@ from django.test import override_settings
 
 from django_raftsqlite.backups.archived_log import Log
 from django_raftsqlite.backups.keeping import choose, fetch, find_backups, prune
-from django_raftsqlite.backups.moments import Kept, Target, replay
 from django_raftsqlite.backups.object_stores import PIECE
 from django_raftsqlite.backups.ownership import owner_of
 from django_raftsqlite.backups.places import PlaceError, StoragePlace, digest_of
+from django_raftsqlite.backups.point_in_time import Kept, Target, replay
 from django_raftsqlite.backups.taking import take_backup
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.registry import close_node, open_node

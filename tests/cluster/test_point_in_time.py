@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from django_raftsqlite.backups.archived_log import Log, NoMoment, prune_archive
+from django_raftsqlite.backups.archived_log import Log, UnreachableTarget, prune_archive
 from django_raftsqlite.backups.drill import Drill
 from django_raftsqlite.backups.keeping import find_backups
 from django_raftsqlite.backups.manifest import SUFFIX, Manifest
-from django_raftsqlite.backups.moments import Kept, Reached, Target, replay
 from django_raftsqlite.backups.ownership import Owner, owner_of
 from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.backups.point_in_time import Kept, Reached, Target, replay
 from django_raftsqlite.backups.progress import SILENT
 from django_raftsqlite.backups.restoring import RestoreFailed, fetch_backup, from_fetched
 from django_raftsqlite.backups.taking import take_backup
@@ -258,21 +258,21 @@ def test_the_end_of_the_archive_is_told(trio: Cluster, place: Folder, tmp_path: 
     index = archived(trio)
     reached = state_at(trio, place, Target(time=datetime.now(UTC)), tmp_path / "then")
     assert (reached.index >= index, reached.complete) == (True, False)
-    with pytest.raises(NoMoment, match="the archive ends at log index"):
+    with pytest.raises(UnreachableTarget, match="the archive ends at log index"):
         state_at(trio, place, Target(index + 1000), tmp_path / "then")
 
 
 def test_what_the_archive_lacks_is_told(trio: Cluster, place: Folder, tmp_path: Path) -> None:
     """A segment that is gone or damaged; a backup that is not of this log; a moment before all backups."""
-    with pytest.raises(NoMoment, match="no backup of this database has been taken since"):
+    with pytest.raises(UnreachableTarget, match="no backup of this database has been taken since"):
         state_at(trio, place, Target(5), tmp_path / "then")
     manifest = back_up(trio, 0, place)
     for number in range(3):
         write(trio.nodes[0], "INSERT INTO t (x) VALUES (?)", number)
         index = archived(trio)
-    with pytest.raises(NoMoment, match="no backup from before log index 1:"):
+    with pytest.raises(UnreachableTarget, match="no backup from before log index 1:"):
         state_at(trio, place, Target(1), tmp_path / "then")
-    with pytest.raises(NoMoment, match="no backup from before 2000"):
+    with pytest.raises(UnreachableTarget, match="no backup from before 2000"):
         state_at(trio, place, Target(time=datetime(2000, 1, 1, tzinfo=UTC)), tmp_path / "then")
     log = Log(place, manifest.archive, [])
     needed = [name for name in log.segments() if name.last > manifest.index]
@@ -280,10 +280,10 @@ def test_what_the_archive_lacks_is_told(trio: Cluster, place: Folder, tmp_path: 
     path = tmp_path / "kept" / needed[0].path(bytes.fromhex(manifest.archive))
     data = path.read_bytes()
     path.write_bytes(data[:-1])
-    with pytest.raises(NoMoment, match=r"lacks the log entries .* incomplete or damaged"):
+    with pytest.raises(UnreachableTarget, match=r"lacks the log entries .* incomplete or damaged"):
         state_at(trio, place, Target(index), tmp_path / "then")
     path.unlink()
-    with pytest.raises(NoMoment, match="lacks the log entries"):
+    with pytest.raises(UnreachableTarget, match="lacks the log entries"):
         state_at(trio, place, Target(index), tmp_path / "then")
     path.write_bytes(data)
     assert state_at(trio, place, Target(index), tmp_path / "then").index == index
@@ -307,7 +307,7 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place:
     from django_raftsqlite.backups.keeping import fetch
 
     fetch(place, first, path)
-    with pytest.raises(NoMoment, match=f"differs from log index {second.index} on"):
+    with pytest.raises(UnreachableTarget, match=f"differs from log index {second.index} on"):
         moments._apply(trio.configs[0], log, first, second.index, path, aborts={}, warn=None, observe=lambda _: None)
 
 

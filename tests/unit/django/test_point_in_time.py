@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.backups.archived_log import Log, NoMoment
-from django_raftsqlite.backups.moments import find_index
+from django_raftsqlite.backups.archived_log import Log, UnreachableTarget
 from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.backups.point_in_time import find_index
 from django_raftsqlite.node.log.archive_segments import LogEntry, encode_segment
 from django_raftsqlite.sqlite.entry import Entry, encode_entry
 
@@ -59,7 +59,7 @@ def test_entries_that_tell_no_time_belong_to_those_before_them() -> None:
 def test_a_moment_that_wrong_clocks_make_ambiguous_is_refused_with_the_indexes(
     written: list[int], runs: list[str]
 ) -> None:
-    with pytest.raises(NoMoment, match="a clock was wrong") as caught:
+    with pytest.raises(UnreachableTarget, match="a clock was wrong") as caught:
         find_index(clocks(*written), NOON + timedelta(minutes=30))
     assert [
         line.strip()[: len(run)] for line, run in zip(str(caught.value).splitlines()[1:], runs, strict=True)
@@ -103,7 +103,7 @@ def test_nothing_is_given_of_what_two_databases_archived(tmp_path: Path, theirs:
     found = indexes(Log(place, ARCHIVE))
     parted = max(theirs[0], 4)
     assert [next(found) for _ in range(parted - 1)] == list(range(1, parted))
-    with pytest.raises(NoMoment, match=f"from log index {parted} on"):
+    with pytest.raises(UnreachableTarget, match=f"from log index {parted} on"):
         next(found)
 
 
@@ -114,7 +114,7 @@ def test_clocks_are_read_over_gaps(tmp_path: Path) -> None:
     keep(place, *map(entry, range(5, 7)))
     log = Log(place, ARCHIVE)
     assert [index for index, _ in log.clocks(2)] == [2, 5, 6]
-    with pytest.raises(NoMoment, match="lacks the log entries 3 to 4"):
+    with pytest.raises(UnreachableTarget, match="lacks the log entries 3 to 4"):
         list(indexes(log))
 
 

@@ -17,7 +17,7 @@ from ..sqlite.errors import NodeFault
 from ..sqlite.file.copying import need_space
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.machine import StateMachine
-from .archived_log import End, Log, NoMoment
+from .archived_log import End, Log, UnreachableTarget
 from .keeping import DamagedBackup, fetch
 from .manifest import Manifest
 from .ownership import Left
@@ -29,7 +29,7 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A moment: the state after the log entry ``index``, or that of ``time`` (aware): after the last entry that the
+    """A time: the state after the log entry ``index``, or that of ``time`` (aware): after the last entry that the
     leader wrote down at that time or before. Without either, it is the end of the archive."""
 
     index: int | None = None
@@ -41,7 +41,7 @@ class Target:
         return "the end of the archive" if self.index is None else f"log index {self.index}"
 
     def is_within(self, end: End) -> bool:
-        """Return whether an archive with this end holds all entries of the moment."""
+        """Return whether an archive with this end holds all entries of the point in time."""
         if self.time is not None:
             return end.clock > _clock(self.time)
         return self.index is not None and end.last >= self.index
@@ -55,7 +55,8 @@ class Reached:
     """The result: the state after ``index``.
 
     ``time`` is when the last applied entry was written, by its leader's clock, or None if no entry was applied to the
-    backup. ``complete`` means that the archive continues after it, so nothing that belongs to the moment is missing.
+    backup. ``complete`` means that the archive continues after it, so nothing that belongs to the point in time is
+    missing.
     """
 
     base: Manifest
@@ -99,7 +100,7 @@ def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, 
     """Return the last log index before ``time``, and whether the log continues behind it; None if all of it is later.
 
     Clocks of leaders may be wrong. If entries with an earlier time follow later ones, nobody can know which of them
-    are meant: raises NoMoment.
+    are meant: raises UnreachableTarget.
     """
     runs: list[_Run] = []
     passed, index, within = None, 0, False
@@ -118,7 +119,7 @@ def find_index(clocks: Iterable[tuple[int, int]], time: datetime) -> tuple[int, 
         return None
     if len(runs) > 1 or runs[0].first > passed:
         listed = "".join(f"\n  {run}" for run in runs)
-        raise NoMoment(
+        raise UnreachableTarget(
             f"a clock was wrong, so {time.isoformat()} may mean more than one state. Choose by log index; these "
             f"entries are dated up to that time:{listed}"
         )
@@ -164,16 +165,16 @@ def replay(
     on_damage: Callable[[str], object] | None = None,
     observe: Callable[[apsw.Connection], object] = lambda _: None,
 ) -> Reached:
-    """Write the state of a moment to ``path``.
+    """Write the state of a point in time to ``path``.
 
     Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
     segments and backups record it. With ``warn``, another digest is only reported there. A damaged backup is
     reported to ``on_damage``, or else as progress, and the replay starts from the backup before it. ``observe``
-    may read each state on the way. Raises NoMoment, NoBackup, NoSpace, UnusableKey, PlaceError, OSError.
+    may read each state on the way. Raises UnreachableTarget, NoBackup, NoSpace, UnusableKey, PlaceError, OSError.
     """
     usable = [each for each in kept.backups if each.archive is not None]
     if not usable:
-        raise NoMoment("no backup of this database has been taken since the archive was started: take one")
+        raise UnreachableTarget("no backup of this database has been taken since the archive was started: take one")
     later = [] if kept.current is None else [kept.current]
     for name in dict.fromkeys(each.archive for each in reversed(usable)):
         assert name is not None
@@ -191,7 +192,7 @@ def replay(
             aborts = {} if end == base.index else log.aborts(base.index + 1, following, without)
             reached = _apply(config, log, base, end, path, aborts=aborts, warn=warn, observe=observe)
             if reached.index < newest.index:
-                raise NoMoment(
+                raise UnreachableTarget(
                     f"the archive ends before the damaged {newest.file}. To accept the loss of the writes in "
                     f"between: --to-index {reached.index}"
                 )
@@ -200,7 +201,7 @@ def replay(
             break  # a log that was restarted uses its indexes again: take the newest
         later.append(name)
     oldest = min(usable, key=lambda each: each.moment)
-    raise NoMoment(
+    raise UnreachableTarget(
         f"there is no backup from before {target}: the oldest one is from {oldest.time}, log index {oldest.index}"
     )
 
@@ -225,12 +226,12 @@ def _fetch_base(
 
 
 def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) -> None:
-    """Raise NoMoment unless the end of the archive ``name`` was still the database's state at ``time``."""
+    """Raise UnreachableTarget unless the end of the archive ``name`` was still the database's state at ``time``."""
     others = {each for each in later if kept.last_of(each) != kept.last_of(name)}
     if all(kept.log_of(each).is_unwritten(_clock(time)) for each in others):
         return
     if _clock(time) > (end := kept.log_of(name).end()).clock:
-        raise NoMoment(
+        raise UnreachableTarget(
             f"no backup leads to {time.isoformat()}: the database was rebuilt or recovered before that time, and has "
             "no backup from in between. Choose the time of a later backup, or the last state before the rebuild: "
             f"--to {written(time_of(end.clock))}"
@@ -240,7 +241,7 @@ def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) ->
 def _base(
     backups: list[Manifest], log: Log, target: Target, progress: Progress
 ) -> tuple[Manifest, int | None] | None:
-    """Return the newest backup from before the moment, and its index: None where that is the end of the archive."""
+    """Return the newest backup from before the time, and its index: None where that is the end of the archive."""
     if target.time is not None:
         progress.say("reading the times of the log entries since the preceding backup")
         return _base_by_time(backups, log, target.time)
@@ -311,7 +312,7 @@ class _DigestCheck:
             self._first_different = index
 
     def conclude(self, warn: Callable[[str], object] | None) -> None:
-        """Raise NoMoment if the replay has ended in another state than the cluster's, or only ``warn`` of that."""
+        """Raise UnreachableTarget if the replay ends in another state than the cluster's, or only ``warn``."""
         if self._first_different is None:
             return
         problem = (
@@ -324,7 +325,7 @@ class _DigestCheck:
         else:
             problem += f". The last state that matches is --to-index {self._last_equal}"
         if warn is None:
-            raise NoMoment(f"{problem}. `raft restore --into FILE` writes the state anyway")
+            raise UnreachableTarget(f"{problem}. `raft restore --into FILE` writes the state anyway")
         warn(problem)
 
 
@@ -343,7 +344,7 @@ def _apply(
     try:
         machine = StateMachine(path, config.registrars, mode=config.mode, durable=False)
     except apsw.Error as error:
-        raise NoMoment(f"{base.file} cannot be used: {error}") from error
+        raise UnreachableTarget(f"{base.file} cannot be used: {error}") from error
     clock, index, check = 0, base.index, _DigestCheck(base)
     try:
         observe(machine.file.connection)
@@ -358,10 +359,10 @@ def _apply(
             if index == end:
                 break
         if end is not None and index < end:
-            raise NoMoment(f"the archive ends at log index {index}")
+            raise UnreachableTarget(f"the archive ends at log index {index}")
         check.conclude(warn)
         return Reached(base, index, time_of(clock) if clock else None, end is not None, machine.digest.hex())
     except NodeFault as error:
-        raise NoMoment(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error
+        raise UnreachableTarget(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error
     finally:
         machine.close()
