@@ -16,7 +16,7 @@ import apsw
 from django.db import transaction
 
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, filing, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, pending_list, upkeep
 from django_raftsqlite.postgresql.shortcuts import switched_off
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
@@ -180,7 +180,7 @@ def _fill(connection: Any, seed: str, *, analyze: bool) -> None:
 
 def _build_indexes(connection: Any) -> None:
     node = Gateway.behind(connection)
-    filer = filing.Filer(node, node.config.timeout)
+    filer = pending_list.Filer(node, node.config.timeout)
     unbuilt = catalog.stored(look_up := connection.schema_editor().look_up)
     while unbuilt:
         for index in unbuilt:

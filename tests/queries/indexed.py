@@ -20,13 +20,13 @@ from django.db.models.functions import Upper
 from django_raftsqlite import exceptions
 from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, filing, planning, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, pending_list, planning, upkeep
 
 SMALL = [
-    (filing, "FEW_PENDING", 2),
-    (filing, "BATCH_ROWS", 25),
-    (filing, "WRITE_BYTES", 2000),
-    (filing, "WORN", 1.1),
+    (pending_list, "FEW_PENDING", 2),
+    (pending_list, "BATCH_ROWS", 25),
+    (pending_list, "WRITE_BYTES", 2000),
+    (pending_list, "WORN", 1.1),
     (planning, "SHARE", 100),
     (upkeep, "DELAY_SECONDS", 0.05),
 ]
@@ -191,7 +191,7 @@ class History:
                 others = [self.migrate, self.restore, self.overtake, self.die]
                 self.random.choice([self.rewrite] * 12 + others)()
 
-        filer = filing.Filer(self.node, self.node.config.timeout, before_write=disturb)
+        filer = pending_list.Filer(self.node, self.node.config.timeout, before_write=disturb)
         for index in catalog.stored(run):
             try:
                 filer.step(index.definition, counts=True)

@@ -34,7 +34,7 @@ from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.dumps import dump
 from django_raftsqlite.postgresql.functions import unicode
-from django_raftsqlite.postgresql.inverted import catalog, commands, filing, keys, narrowing, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, commands, keys, narrowing, pending_list, upkeep
 from django_raftsqlite.postgresql.inverted.declarations import is_served
 from django_raftsqlite.sqlite.service_tables import INVERTED
 from tests.process.cluster import wait_until
@@ -128,7 +128,7 @@ def test_an_index_never_changes_an_answer(node: Gateway, key: Any, tmp_path: Pat
 
 MUTATIONS = {
     "pending rows are not searched": (narrowing, "PENDING", f"(SELECT * FROM {catalog.PENDING} WHERE 0)"),
-    "stamps are not compared": (filing, "_SETTLE", filing._SETTLE.rpartition("\n")[0]),
+    "stamps are not compared": (pending_list, "_SETTLE", pending_list._SETTLE.rpartition("\n")[0]),
 }
 
 
@@ -189,7 +189,7 @@ def test_a_stamp_that_recurs_settles_no_row(node: Gateway, posts: Any, between: 
     node.copy_to(tmp_path / "backup")
     posts.filter(pk__lte=100).update(tags=["newer"])
     with pytest.raises(TransactionConflict):
-        filing.Filer(node, 30, before_write=disturb).step(catalog.stored(run)[0].definition)
+        pending_list.Filer(node, 30, before_write=disturb).step(catalog.stored(run)[0].definition)
     assert tagged(posts, "newest") == [1]
 
 
@@ -519,13 +519,13 @@ manage("raft compatibility"), manage("raft status")
 
 
 def test_a_build_continues_where_it_was_stopped(node: Gateway, posts: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(filing, "BATCH_ROWS", 1500)
+    monkeypatch.setattr(pending_list, "BATCH_ROWS", 1500)
     monkeypatch.setattr(commands, "FAR_BEHIND", 1500)
     monkeypatch.setattr(commands, "apps", posts.model._meta.apps)
     monkeypatch.setattr(commands.apps, "get_models", lambda: [posts.model])
     posts.update(tags=["new"])
     assert "by_tag is 2,000 rows behind" in next(commands.findings(connection))
-    filing.Filer(node, 30).step(catalog.stored(run)[0].definition)
+    pending_list.Filer(node, 30).step(catalog.stored(run)[0].definition)
     assert "by_tag is not built" in next(commands.findings(connection))
     said: list[str] = []
     commands.finish_builds(connection, Progress(said.append))
@@ -538,7 +538,7 @@ def test_under_endless_updates_an_index_stays_within_three_times_its_size(node: 
         sizes.extend(run("SELECT sum(pgsize) FROM dbstat WHERE name GLOB ?", f"{INVERTED}*")[0])
 
     sizes: list[int] = []
-    filer, (index,) = filing.Filer(node, 30, before_write=measure), catalog.stored(run)
+    filer, (index,) = pending_list.Filer(node, 30, before_write=measure), catalog.stored(run)
     measure()
     for turn in range(15):
         tags = "json_array(?1 || '-' || id, 'm' || (id % 8), 'all')"
@@ -574,5 +574,5 @@ def test_the_upkeep_does_not_queue_behind_a_long_transaction(node: Gateway, post
 
 
 def test_no_write_of_the_upkeep_reads_a_whole_index(node: Gateway, posts: Any) -> None:
-    assert "(number=? AND key<?)" in str(node.rows(f"EXPLAIN QUERY PLAN {filing._SWEEP}", (1,)))
-    assert "(id=? AND pk=?)" in str(node.rows(f"EXPLAIN QUERY PLAN {filing._SETTLE}", (1, "[]")))
+    assert "(number=? AND key<?)" in str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._SWEEP}", (1,)))
+    assert "(id=? AND pk=?)" in str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._SETTLE}", (1, "[]")))

@@ -19,7 +19,7 @@ from django.db import connection, models, transaction
 
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, filing, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, pending_list, upkeep
 from tests.support.seeds import SOAK, choose_seed
 
 from .indexed import model_with, run
@@ -101,7 +101,7 @@ class Churn:
         self.keep_up(10 + next(self.numbers) // 10, is_disturbed=False)
         (index,) = catalog.stored(run)
         assert index.serving and not index.building
-        assert index.pending(run) < filing.FEW_PENDING and not filing.has_dead_entries(run)
+        assert index.pending(run) < pending_list.FEW_PENDING and not pending_list.has_dead_entries(run)
         with connection.schema_editor() as editor:
             editor.delete_model(self.model)
         run(f"DELETE FROM {catalog.ENTRIES}")
@@ -117,10 +117,10 @@ def test_the_upkeep_ends_after_any_history(node: Gateway, monkeypatch: pytest.Mo
             yield driver
             assert before - catalog.looking_up(driver)(pending)[0][0] <= LIMIT, "a write is too large"
 
-    write, pending = filing.Filer._transaction, f"SELECT count(*) FROM {catalog.PENDING}"
-    monkeypatch.setattr(filing.Filer, "_transaction", watched)
-    monkeypatch.setattr(filing, "BATCH_ROWS", LIMIT)
-    monkeypatch.setattr(filing, "SWEPT_ENTRIES", LIMIT)
+    write, pending = pending_list.Filer._transaction, f"SELECT count(*) FROM {catalog.PENDING}"
+    monkeypatch.setattr(pending_list.Filer, "_transaction", watched)
+    monkeypatch.setattr(pending_list, "BATCH_ROWS", LIMIT)
+    monkeypatch.setattr(pending_list, "SWEPT_ENTRIES", LIMIT)
     monkeypatch.setattr(upkeep.Upkeep, "_rest", lambda *_: None)
     first = choose_seed()
     for seed in range(first, first + HISTORIES):
@@ -135,14 +135,14 @@ def test_a_command_ends_while_rows_pass_through_the_table(node: Gateway, monkeyp
         posts.bulk_create(posts.model(tags=["old"]) for _ in range(150))
         posts.all().delete()
 
-    posts, rounds, write = created(post_model()), count(), filing.Filer._transaction
+    posts, rounds, write = created(post_model()), count(), pending_list.Filer._transaction
     pass_rows()
-    monkeypatch.setattr(filing.Filer, "_transaction", lambda *arguments: pass_rows() or write(*arguments))
+    monkeypatch.setattr(pending_list.Filer, "_transaction", lambda *arguments: pass_rows() or write(*arguments))
     build()
     assert catalog.stored(run)[0].serving
 
 
 def test_clearing_reads_only_the_pending_rows_that_it_removes(node: Gateway) -> None:  # noqa: F811
     created(post_model())
-    plan = str(node.rows(f"EXPLAIN QUERY PLAN {filing._CLEAR}", (1, 1)))
+    plan = str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._CLEAR}", (1, 1)))
     assert "(id=? AND pk=?)" in plan and "TEMP B-TREE" not in plan

@@ -19,7 +19,7 @@ from . import catalog
 from .catalog import Index
 from .declarations import is_served
 from .editor import is_supported, reconcile, remove_all
-from .filing import FEW_PENDING, Filer, count_rows, has_dead_entries
+from .pending_list import FEW_PENDING, Filer, count_rows, has_dead_entries
 from .upkeep import LEASE_SECONDS, LOCK
 
 T = TypeVar("T")

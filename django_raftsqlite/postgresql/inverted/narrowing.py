@@ -28,9 +28,9 @@ from ..translations import Sql
 from . import catalog, upkeep
 from .catalog import ENTRIES, HAS_TRIGGERS, INDEXES, PENDING, Definition
 from .declarations import columns_of, term_of
-from .filing import FEW_PENDING
 from .keys import IMPOSSIBLE, UNREADABLE
 from .lookups import Search, reader_of
+from .pending_list import FEW_PENDING
 from .planning import Plan, Planner
 
 _MAX_SEARCHES: Final = 32

@@ -22,7 +22,7 @@ from ...gateway import Gateway, NodeConfig
 from ...gateway.batches import OUTAGES
 from ...gateway.connections import in_tests
 from . import catalog
-from .filing import Filer, has_dead_entries, next_step
+from .pending_list import Filer, has_dead_entries, next_step
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 

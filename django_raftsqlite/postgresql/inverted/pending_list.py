@@ -65,7 +65,7 @@ _dump: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encod
 
 @dataclass(frozen=True)
 class Step:
-    """The filing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next.
+    """The indexing of at most so many ``rows``: pending ones, or those that the unfinished build ``walks`` to next.
 
     A step that ``clears`` gives up all builds and all pending rows, before a walk.
     """
@@ -87,15 +87,15 @@ def next_step(look_up: LookUp, index: Index, *, counts: bool) -> Step | None:
         return Step(index._replace(serving=None), index.pending(look_up), walks=False, clears=True)
     if serving is None:
         return Step(index._replace(building=building or Build.new()), BATCH_ROWS, walks=True)
-    filing = Step(index, min(FEW_PENDING + serving.rows // 20, BATCH_ROWS), walks=False)
+    pending_list = Step(index, min(FEW_PENDING + serving.rows // 20, BATCH_ROWS), walks=False)
     if building is not None:
         # Both builds grow by each pending row, so the walk must stay well ahead.
         has_room = building.size < 1.1 * building.fresh
-        return filing if pending >= FEW_PENDING and has_room else Step(index, BATCH_ROWS, walks=True)
+        return pending_list if pending >= FEW_PENDING and has_room else Step(index, BATCH_ROWS, walks=True)
     is_stale = counts and serving.rows > FEW_PENDING + WORN * count_rows(look_up, index)
     if is_stale or serving.size > WORN * serving.fresh:
         return Step(index._replace(building=Build.new()), BATCH_ROWS, walks=True)
-    return filing if pending >= FEW_PENDING else None
+    return pending_list if pending >= FEW_PENDING else None
 
 
 def count_rows(look_up: LookUp, index: Index) -> int:
