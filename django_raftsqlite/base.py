@@ -146,7 +146,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         usage = AliasUsage(self.alias, configuration.reads, configuration.node)
         committed: Callable[[], None] = usage.committed
         if self.compatibility == "postgresql":
-            from .postgresql.inverted.upkeep import waking  # noqa: PLC0415 - other aliases need none of it
+            from .postgresql.inverted.maintenance import waking  # noqa: PLC0415 - other aliases need none of it
 
             committed = waking(committed, configuration.node, self.settings_dict)
         connection = dbapi.connect(

@@ -22,12 +22,12 @@ from ..gateway import Result, uptime
 from ..gateway.batches import Answer
 from ..gateway.connections import writing_transaction
 from .joined import Joined
+from .maintenance import Maintenance
 from .ordering import Marks
 from .outage import Outage
 from .owed import Key, OwedFile, adopt_orphans
 from .statements import CLEAR_PASSING, ENTRIES, GET, KEYS, MARKS, RELEASE, Asked, Stored, deletes, looks
 from .store import Store
-from .upkeep import Upkeep
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
@@ -85,7 +85,7 @@ class ProcessCache:
     def __init__(self, alias: str, store: Store) -> None:
         self.store = store
         self.now = store.time if store.wall_clock else self._log_time
-        self.upkeep = Upkeep(store.look, self.now)
+        self.maintenance = Maintenance(store.look, self.now)
         self._alias = alias
         self._elapsed = store.time if store.wall_clock else uptime
         self._outage = Outage(store)

@@ -19,6 +19,7 @@ from .. import exceptions
 from ..consistency import user_session
 from ..gateway import Result
 from ..gateway.connections import in_own_transaction, is_writing
+from .maintenance import ROW, Limits
 from .options import alias_of, read_options, session_keys
 from .ordering import Miss
 from .owed import Key
@@ -40,7 +41,6 @@ from .statements import (
     deletes,
 )
 from .transactions import AfterCommit, after_commit, open_transactions
-from .upkeep import ROW, Limits
 from .values import MISSING, Values, fits
 
 logger = logging.getLogger("django_raftsqlite.cache")
@@ -336,7 +336,7 @@ class StandardCache(BaseCache):
         if statements:
             for work in self._after_commit(create=False):
                 work.keep(self._delete, [name for _, name in changes if name])
-            done = self._write(changes, self._upkeep(len(changes), size) + statements, session=session)
+            done = self._write(changes, self._maintenance(len(changes), size) + statements, session=session)
         if refused and sql != ADD:
             self._delete(list(refused), session=session)  # so that none keeps its old value
         return list(data) if done is False else list(refused.values()), done
@@ -380,7 +380,7 @@ class StandardCache(BaseCache):
         place = self._space, name
         if sql == ADD and process_cache(self._alias).join([place]) and self._look(name, lasting=True)[0] is not None:
             return False  # a transaction that polls a mutex must stay idle, or the holder could never release it
-        statements = self._upkeep(1, kept.size)
+        statements = self._maintenance(1, kept.size)
         own_session = self._is_own_session(key)
         if not own_session:
             statements += self._look(name)[1]
@@ -470,9 +470,9 @@ class StandardCache(BaseCache):
     def _size(name: str, stored: Stored) -> int:
         return len(name) + ROW + (len(stored) if type(stored) is bytes else 8)
 
-    def _upkeep(self, entries: int, size: int) -> list[Asked]:
+    def _maintenance(self, entries: int, size: int) -> list[Asked]:
         try:
-            return process_cache(self._alias).upkeep.make_room(self._space, self._limits, entries, size)
+            return process_cache(self._alias).maintenance.make_room(self._space, self._limits, entries, size)
         except exceptions.Error:
             return []
 

@@ -42,7 +42,7 @@ from .integrity.suspect import FileHealth
 from .integrity.suspect import unavailable as suspect_node
 from .interfaces import Outcomes
 from .log.compaction import Truncation
-from .log.retention import Upkeep
+from .log.retention import Maintenance
 from .messages.locks import LockAnswer, LockCall, Owner, Reply
 from .protocol import Protocol, describe_blockers
 from .reads.slow_reads import SlowReads
@@ -110,7 +110,7 @@ class Calls:
     _end_requests: EndRequests
     _serving: Serving
     _visibility: Visibility
-    _upkeep: Upkeep
+    _maintenance: Maintenance
     _report: Report
 
     def __init__(self, config: NodeConfig) -> None:
@@ -506,7 +506,7 @@ class Calls:
         if self._file_health.suspect is not None:
             raise suspect_node(self._file_health.suspect)
         answer: Latch[Truncation | Exception] = Latch()
-        self._driver.call(self._upkeep.truncate, answer.set)
+        self._driver.call(self._maintenance.truncate, answer.set)
         result = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
         if isinstance(result, Stopped):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")

@@ -21,7 +21,7 @@ from .interfaces import Part, Tick
 if TYPE_CHECKING:
     from .apply.applier import Applier
     from .cluster.member_reports import MemberReports
-    from .log.retention import Upkeep
+    from .log.retention import Maintenance
 
 MIB = 1024 * 1024
 
@@ -122,14 +122,14 @@ class DiskSpace(Part):
         driver: RaftDriver,
         member_reports: MemberReports,
         applier: Applier,
-        upkeep: Upkeep,
+        maintenance: Maintenance,
     ) -> None:
         self._address = address
         self._file = file
         self._driver = driver
         self._member_reports = member_reports
         self._applier = applier
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._entry, self._total = applier.applied.index, 0
         self._samples = deque([_Sample(monotonic(), self._entry, 0)], MAX_SAMPLES)
         self._budgets: dict[str, Budget] = {}
@@ -158,7 +158,7 @@ class DiskSpace(Part):
         self._ample = all(budget.margin >= AMPLE_BYTES for budget in self._budgets.values())
         own, report = self._budgets.get(self._address), reports[self._address]
         if own is not None:
-            self._upkeep.limit_log(self._log_limit)
+            self._maintenance.limit_log(self._log_limit)
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
                 self._announced = report
                 self._member_reports.report_soon()

@@ -58,7 +58,7 @@ from .integrity.verification import Verification
 from .interfaces import Part, Tick
 from .log.archive import Archiver
 from .log.archive_fetch import EntryFetcher
-from .log.retention import Upkeep
+from .log.retention import Maintenance
 from .messages.locks import MAX_LOCKS, Wait
 from .messages.members import TYPES, MemberReport
 from .protocol import Protocol
@@ -259,7 +259,7 @@ class HostedNode(Calls):
                 key=config.backup_key,
             )
         )
-        self._upkeep = Upkeep(
+        self._maintenance = Maintenance(
             config,
             self,
             driver,
@@ -270,7 +270,12 @@ class HostedNode(Calls):
             archiver=self._archiver,
         )
         self._disk_space = DiskSpace(
-            address, machine.file, driver=driver, member_reports=reports, applier=applier, upkeep=self._upkeep
+            address,
+            machine.file,
+            driver=driver,
+            member_reports=reports,
+            applier=applier,
+            maintenance=self._maintenance,
         )
         leader.disk_space_refusal = self._disk_space.refusal
         self._divergence = Divergence(address, applier.digests, host=self, raft=driver, file_health=self._file_health)
@@ -286,7 +291,7 @@ class HostedNode(Calls):
             leader=leader,
             lease_queue=self._lease_queue,
             transactions=self._transactions,
-            upkeep=self._upkeep,
+            maintenance=self._maintenance,
             archiver=self._archiver,
             file_health=self._file_health,
             divergence=self._divergence,
@@ -318,7 +323,7 @@ class HostedNode(Calls):
         yield from (self._protocol, self._aborts, self._disk_space, self._leader_client, self._member_reports)
         yield from (self._receipts, self._serving, self._visibility, _Periodic(self._tick_telemetry), self._delays)
         yield from (self._member_changes, self._agreement, _Periodic(lambda tick: self._note_members(tick.view)))
-        yield from (self._upkeep, self._member_lookup, self._archiver, self._entry_fetcher)
+        yield from (self._maintenance, self._member_lookup, self._archiver, self._entry_fetcher)
         yield from (self._divergence, self._verification, self._startup_comparison, self._clock_file)
         yield from (self._end_requests, _Periodic(self._tick_lease), _Periodic(self._tick_expiry))
 
@@ -338,7 +343,7 @@ class HostedNode(Calls):
             self._driver.call(self._health.distrust, self.suspect)
         elif self._driver.mismatch is not None:
             self._file_health.distrust(self._driver.mismatch)
-        self._upkeep.start()
+        self._maintenance.start()
         self._clock_file.start()
         if self._member_lookup is not None:
             self._member_lookup.start()
@@ -354,14 +359,14 @@ class HostedNode(Calls):
         self._closing = True
         self._attempts.stop()
         self._driver.call(self._health.stop, f"process {os.getpid()} no longer hosts this node")
-        self._upkeep.stop()
+        self._maintenance.stop()
         if self._archiver is not None:
             self._archiver.close()
         self._driver.stop(timeout=STOP_TIMEOUT_SECONDS, hand_over=hand_over)
         self._lease_page.close()
         if self._member_lookup is not None:
             self._member_lookup.close()
-        self._upkeep.close()
+        self._maintenance.close()
         self._arbiter.close()
         self._verification.close()
         self._applier.close()
@@ -515,7 +520,7 @@ class HostedNode(Calls):
         lease_queue = self._lease_queue
         waits = self._leader_client.waits or self._member_changes.waits or self._aborts.blocked_entry is not None
         has_writers = lease_queue.holder is not None or lease_queue.wanted
-        return waits or self._upkeep.waits or has_writers
+        return waits or self._maintenance.waits or has_writers
 
     def _tick(self) -> None:
         tick = Tick(self._driver.view, self._member_reports.recent())
@@ -531,7 +536,7 @@ class HostedNode(Calls):
         self._slow_reads.tick(tick.view.members.by_address.keys() - {self.config.address}, tick.reports)
         version = self._applier.state.base.version
         self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
-        own: MemberReport = {"applied": self._applied.index, "receiving": self._upkeep.receiving}
+        own: MemberReport = {"applied": self._applied.index, "receiving": self._maintenance.receiving}
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
     def _tick_lease(self, tick: Tick) -> None:

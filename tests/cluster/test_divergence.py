@@ -533,8 +533,8 @@ def test_a_suspect_node_that_was_restarted_takes_no_copy_that_is_older_than_what
         leader = trio.peers[trio.leader()]
 
         def ask() -> None:
-            host._upkeep._target.on_offer(leader, {**offer, **layout}, host._driver.view)
-            refused.set(host._upkeep.receiving is None)
+            host._maintenance._target.on_offer(leader, {**offer, **layout}, host._driver.view)
+            refused.set(host._maintenance.receiving is None)
 
         host._driver.call(ask)
         assert refused.wait(10)

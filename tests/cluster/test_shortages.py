@@ -165,7 +165,7 @@ def test_a_refused_write_counts_as_not_sent_only_if_it_never_was(trio, monkeypat
         "_driver._replica._raft._on_commit",
         "_driver._thread._selector.select",
         "_schedule_tick",
-        "_upkeep._tick",
+        "_maintenance._tick",
     ],
 )
 def test_a_node_whose_loop_or_apply_thread_lacked_memory_is_reopened(trio, place):

@@ -246,7 +246,7 @@ def test_a_copy_that_is_not_what_was_announced_is_not_taken(tmp_path: Path, monk
         assert read(node, "SELECT count(*) FROM t") == [(150,)]
 
 
-def test_a_node_goes_on_without_its_upkeep(
+def test_a_node_goes_on_without_its_maintenance(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Whatever goes wrong there costs neither heartbeats nor writes, and is told once."""

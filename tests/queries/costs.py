@@ -16,7 +16,7 @@ import apsw
 from django.db import transaction
 
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, pending_list, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list
 from django_raftsqlite.postgresql.shortcuts import switched_off
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
@@ -151,7 +151,7 @@ class CostRunner(Runner):
             return
         statistics = skewed.STATISTICS[shop % 3]
         for connection in self.databases:
-            with as_default(connection), patch.object(upkeep, "wake"):
+            with as_default(connection), patch.object(maintenance, "wake"):
                 with connection.schema_editor() as editor:
                     for model in skewed.MODELS if self._shop is not None else ():
                         editor.delete_model(model)

@@ -20,7 +20,7 @@ from django.db.models.functions import Upper
 from django_raftsqlite import exceptions
 from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, pending_list, planning, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list, planning
 
 SMALL = [
     (pending_list, "FEW_PENDING", 2),
@@ -28,7 +28,7 @@ SMALL = [
     (pending_list, "WRITE_BYTES", 2000),
     (pending_list, "WORN", 1.1),
     (planning, "SHARE", 100),
-    (upkeep, "DELAY_SECONDS", 0.05),
+    (maintenance, "DELAY_SECONDS", 0.05),
 ]
 """Limits under which a table of a few dozen rows goes through all that a large one does."""
 
@@ -254,7 +254,7 @@ def create(history: History) -> None:
 
 
 def run_member(seed: int, folder: str) -> None:
-    """Take steps beside the other members and the upkeep's thread, and print after each whether it used an index."""
+    """Take steps beside the other members and the maintenance, and print whether each used an index."""
     for limit in SMALL:
         setattr(*limit)
     history = History(seed, document_model(models.IntegerField(primary_key=True)), Path(folder))

@@ -34,7 +34,7 @@ from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.dumps import dump
 from django_raftsqlite.postgresql.functions import unicode
-from django_raftsqlite.postgresql.inverted import catalog, commands, keys, narrowing, pending_list, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, commands, keys, maintenance, narrowing, pending_list
 from django_raftsqlite.postgresql.inverted.declarations import is_served
 from django_raftsqlite.sqlite.service_tables import INVERTED
 from tests.process.cluster import wait_until
@@ -53,8 +53,8 @@ STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "50"))
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway]:
-    """A standalone node as the default database, without the upkeep's thread."""
-    monkeypatch.setattr(upkeep, "in_tests", lambda: True)
+    """A standalone node as the default database, without the maintenance's thread."""
+    monkeypatch.setattr(maintenance, "in_tests", lambda: True)
     with (
         override_settings(DATABASE_ROUTERS=[]),
         modify_settings(INSTALLED_APPS={"append": ["django.contrib.postgres"]}),
@@ -358,7 +358,7 @@ def test_a_write_needs_no_trial(posts: Any) -> None:
 
 
 @pytest.mark.parametrize("count", [150, 1500])
-def test_a_transaction_and_the_upkeep_neither_wait_nor_conflict(node: Gateway, posts: Any, count: int) -> None:
+def test_a_transaction_and_the_maintenance_neither_wait_nor_conflict(node: Gateway, posts: Any, count: int) -> None:
     def elsewhere(other: Any) -> None:
         with as_default(other), closing(other):
             build()
@@ -515,7 +515,7 @@ manage("raft compatibility"), manage("raft status")
 """
 
 
-# ---- upkeep
+# ---- maintenance
 
 
 def test_a_build_continues_where_it_was_stopped(node: Gateway, posts: Any, monkeypatch: Any) -> None:
@@ -549,30 +549,32 @@ def test_under_endless_updates_an_index_stays_within_three_times_its_size(node: 
 
 
 @pytest.mark.parametrize("cause", ["a write", "a search"])
-def test_the_upkeep_begins_by_itself_and_ends_when_idle(posts: Any, cause: str, monkeypatch: Any) -> None:
+def test_the_maintenance_begins_by_itself_and_ends_when_idle(posts: Any, cause: str, monkeypatch: Any) -> None:
     def is_running() -> bool:
         return any(thread.name == "raftsqlite-indexes" for thread in threading.enumerate())
 
     posts.filter(pk__lte=150).update(tags=["new"])
     assert not is_running()
-    monkeypatch.setattr(upkeep, "in_tests", lambda: False)
-    monkeypatch.setattr(upkeep, "DELAY_SECONDS", 0.01)
+    monkeypatch.setattr(maintenance, "in_tests", lambda: False)
+    monkeypatch.setattr(maintenance, "DELAY_SECONDS", 0.01)
     posts.create(tags=[]) if cause == "a write" else tagged(posts, "new")
     wait_until("the thread has ended", lambda: not is_running(), 30)
     assert catalog.stored(run)[0].pending(run) == 0
 
 
-def test_the_upkeep_does_not_queue_behind_a_long_transaction(node: Gateway, posts: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(upkeep, "BRIEF_SECONDS", 0)
-    monkeypatch.setattr(upkeep, "COUNT_SECONDS", 0)
+def test_the_maintenance_does_not_queue_behind_a_long_transaction(
+    node: Gateway, posts: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(maintenance, "BRIEF_SECONDS", 0)
+    monkeypatch.setattr(maintenance, "COUNT_SECONDS", 0)
     posts.filter(pk__lte=150).update(tags=["new"])
     with transaction.atomic():
         connection.connection.keep_turn()
         posts.create(tags=[])
         with pytest.raises(TransactionConflict, match="a long transaction"):
-            upkeep.Upkeep(node)._work()
+            maintenance.Maintenance(node)._work()
 
 
-def test_no_write_of_the_upkeep_reads_a_whole_index(node: Gateway, posts: Any) -> None:
+def test_no_write_of_the_maintenance_reads_a_whole_index(node: Gateway, posts: Any) -> None:
     assert "(number=? AND key<?)" in str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._SWEEP}", (1,)))
     assert "(id=? AND pk=?)" in str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._SETTLE}", (1, "[]")))

@@ -14,7 +14,7 @@ from ..apply.applier import Applier
 from ..threads import Stopped, Worker
 
 if TYPE_CHECKING:
-    from .retention import Upkeep
+    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -102,11 +102,11 @@ class Compaction:
     """
 
     def __init__(
-        self, log: LogPort, *, entries: int, size: int, worker: Worker, applier: Applier, upkeep: Upkeep
+        self, log: LogPort, *, entries: int, size: int, worker: Worker, applier: Applier, maintenance: Maintenance
     ) -> None:
         self._worker = worker
         self._applier = applier
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._log = log
         self._entries = entries
         self._size = size
@@ -155,7 +155,7 @@ class Compaction:
         index = view.last_index - self._entries
         if size > limit:
             index = max(index, self._log.index_beyond(size - limit))
-        for hold in self._upkeep.held():
+        for hold in self._maintenance.held():
             if hold.index >= view.first_index and size <= min(FAR * self._size + hold.worth, FAR * self.disk_limit):
                 index = min(index, hold.index)
         if index <= view.first_index:
@@ -170,7 +170,7 @@ class Compaction:
             self._synced(0, result)
         else:
             # Collect the holds only now, since the sync may have taken a long time.
-            held = [hold.index for hold in self._upkeep.held() if hold.index >= first_index]
+            held = [hold.index for hold in self._maintenance.held() if hold.index >= first_index]
             outcome = Truncation(result, max(first_index, min([result, *held])))
             self._synced(outcome.first_index, result)
         for request in requests:

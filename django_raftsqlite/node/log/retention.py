@@ -32,7 +32,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 """The prefix of the snapshot message types."""
 
 
-class Upkeep(Part):
+class Maintenance(Part):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
     While the database file is suspect, the log is not truncated and no copy is made. Entries that ``archiver`` has
@@ -65,7 +65,12 @@ class Upkeep(Part):
         self._broken = False
         self.worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver)
         self._compaction = Compaction(
-            driver, entries=config.log_entries, size=config.log_bytes, worker=worker, applier=applier, upkeep=self
+            driver,
+            entries=config.log_entries,
+            size=config.log_bytes,
+            worker=worker,
+            applier=applier,
+            maintenance=self,
         )
         self._source = SnapshotSource(
             config.folder,
@@ -74,7 +79,7 @@ class Upkeep(Part):
             driver=driver,
             applier=applier,
             leader=leader,
-            upkeep=self,
+            maintenance=self,
         )
         self._target = SnapshotTarget(
             config.folder,
@@ -83,7 +88,7 @@ class Upkeep(Part):
             worker=worker,
             host=host,
             driver=driver,
-            upkeep=self,
+            maintenance=self,
         )
         self.comparison = SuspectComparison(config, driver, applier, file_health, self)
 

@@ -27,7 +27,7 @@ from ..threads import Stopped, Worker
 from .compaction import Hold
 
 if TYPE_CHECKING:
-    from .retention import Upkeep
+    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -113,12 +113,12 @@ class SnapshotSource:
         driver: RaftDriver,
         applier: Applier,
         leader: Leader,
-        upkeep: Upkeep,
+        maintenance: Maintenance,
     ) -> None:
         self._driver = driver
         self._applier = applier
         self._leader = leader
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._path = folder / NAME
         self._rate = rate
         self._worker = worker
@@ -246,7 +246,7 @@ class SnapshotSource:
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self._upkeep.make_copy(self._path, self._check_cancelled)
+            copied = self._maintenance.make_copy(self._path, self._check_cancelled)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 return Copy(digest_of(descriptor, self._check_cancelled), copied, descriptor, 0.0)

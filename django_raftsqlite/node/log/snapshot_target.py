@@ -22,7 +22,7 @@ from ..threads import Stopped, Worker
 from .snapshot_source import LARGEST_PART, PART, digest_of
 
 if TYPE_CHECKING:
-    from .retention import Upkeep
+    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -100,11 +100,11 @@ class SnapshotTarget:
         worker: Worker,
         host: Host,
         driver: RaftDriver,
-        upkeep: Upkeep,
+        maintenance: Maintenance,
     ) -> None:
         self._host = host
         self._driver = driver
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._folder = folder
         self._mode = mode
         self.layout = layout
@@ -139,7 +139,7 @@ class SnapshotTarget:
         """Handle the leader's offer of a copy, and start a transfer if this node can use the copy."""
         index, transfer = int(message["index"]), self._transfer
         members = bytes(message["members"])
-        if peer != view.leader or index < self._upkeep.useful_from or not members:
+        if peer != view.leader or index < self._maintenance.useful_from or not members:
             return
         members += bytes(message["terms"])
         if transfer is not None:
@@ -198,7 +198,7 @@ class SnapshotTarget:
         elif not transfer.linked or now - max(transfer.heard, transfer.retried) > STALL_SECONDS:
             transfer.linked = True
             self._request_again(transfer)
-        if transfer.index < self._upkeep.useful_from:
+        if transfer.index < self._maintenance.useful_from:
             self._end(transfer, keep=False)  # this node has caught up through the log
         elif now - transfer.heard > SOURCE_TIMEOUT_SECONDS:
             self._end(transfer, keep=True)
@@ -207,7 +207,7 @@ class SnapshotTarget:
 
     def _remove_outdated(self) -> None:
         for path, index in list(self._kept.items()):
-            if index < self._upkeep.useful_from:
+            if index < self._maintenance.useful_from:
                 del self._kept[path]
                 self._worker.run(path.unlink, lambda _: None)
 
@@ -327,7 +327,7 @@ class SnapshotTarget:
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
-                self._upkeep.install(
+                self._maintenance.install(
                     transfer.path,
                     transfer.index,
                     transfer.term,

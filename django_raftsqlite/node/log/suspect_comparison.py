@@ -27,7 +27,7 @@ from ..messages.members import MemberReport
 from ..threads import Stopped, call_and_wait
 
 if TYPE_CHECKING:
-    from .retention import Upkeep
+    from .retention import Maintenance
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -44,10 +44,15 @@ class SuspectComparison:
     """
 
     def __init__(
-        self, config: NodeConfig, driver: RaftDriver, applier: Applier, file_health: FileHealth, upkeep: Upkeep
+        self,
+        config: NodeConfig,
+        driver: RaftDriver,
+        applier: Applier,
+        file_health: FileHealth,
+        maintenance: Maintenance,
     ) -> None:
         self._config, self._driver, self._applier = config, driver, applier
-        self._file_health, self._upkeep = file_health, upkeep
+        self._file_health, self._maintenance = file_health, maintenance
         self._copy = config.folder / "compared.sqlite3"
         self._next = 0.0
         self.result: tuple[int, bytes] | None = None
@@ -59,12 +64,14 @@ class SuspectComparison:
             return
         address, members = self._config.address, view.members
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
-        wants[address] = self._upkeep.useful_from if self._file_health.wants_copy() and self._driver.halted else None
+        wants[address] = (
+            self._maintenance.useful_from if self._file_health.wants_copy() and self._driver.halted else None
+        )
         index = max(self._driver.newest_payload, *(wants.get(each) or inf for each in {address, *members.by_address}))
         if self.result is None:
             if index <= view.commit_index:
                 self._next = inf
-                self._upkeep.worker.run(partial(self._hash_at, int(index)), self._done)
+                self._maintenance.worker.run(partial(self._hash_at, int(index)), self._done)
         elif self.result[0] != index:
             self._done(None)
         else:
@@ -78,12 +85,12 @@ class SuspectComparison:
         driver, self._next = self._driver, inf
         driver.note_unlogged(index)  # the same edit may have been made everywhere
         members = driver.members_at(index) + driver.terms_at(index)
-        self._upkeep.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
+        self._maintenance.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
 
     def _done(self, result: tuple[int, bytes] | Exception | None) -> None:
         self._next, self.result = 0.0, result if isinstance(result, tuple) else None
         if self.result is None:
-            self._upkeep.worker.run(self._discard, lambda _: None)
+            self._maintenance.worker.run(self._discard, lambda _: None)
         if isinstance(result, Exception) and not isinstance(result, Stopped):
             self._next = monotonic() + RETRY_SECONDS
             logger.error("all members are suspect, and %s cannot be used: %s", self._config.name, result)
@@ -115,5 +122,5 @@ class SuspectComparison:
         return index, content.digest
 
     def _go_on(self) -> None:
-        if self._upkeep.worker.stopping or self._file_health.suspect is None:
+        if self._maintenance.worker.stopping or self._file_health.suspect is None:
             raise Stopped

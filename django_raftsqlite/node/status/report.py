@@ -27,7 +27,7 @@ from ..integrity.suspect import FileHealth
 from ..integrity.verification import Verification
 from ..interfaces import Host
 from ..log.archive import Archiver
-from ..log.retention import Upkeep
+from ..log.retention import Maintenance
 from ..messages.members import MemberReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
@@ -56,7 +56,7 @@ class Report:
         leader: Leader,
         lease_queue: LeaseQueue,
         transactions: Transactions,
-        upkeep: Upkeep,
+        maintenance: Maintenance,
         archiver: Archiver | None,
         file_health: FileHealth,
         divergence: Divergence,
@@ -79,7 +79,7 @@ class Report:
         self._applier = applier
         self._lease_queue = lease_queue
         self._transactions = transactions
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._archiver = archiver
         self._file_health = file_health
         self._divergence = divergence
@@ -101,7 +101,7 @@ class Report:
         state = self._applier.state
         transactions = self._transactions_by_member()
         waits = self._transactions.waits()
-        upkeep = self._upkeep.status(view)
+        maintenance = self._maintenance.status(view)
         measures = self._measures.status(self._member_reports.latest.values())
         tls = self._driver.certificates
         members = [self._member(member, view) for member in view.members]
@@ -166,8 +166,8 @@ class Report:
             "parted": state.counts["parted"],
             "archive": archive,
             "certificate": None if tls is None else {"expires": tls.expires, "problem": tls.problem},
-            "log": upkeep["log"],
-            "snapshots": upkeep["snapshots"],
+            "log": maintenance["log"],
+            "snapshots": maintenance["snapshots"],
             "ready": measures["ready"],
             "last_backup": measures["last_backup"],
             "leader_since": measures["leader_since"],
@@ -264,14 +264,14 @@ class Report:
             "state": [state.at, state.digest],
             "wants": self._wanted_copy(),
             "verified": self._verification.latest,
-            "compared": self._upkeep.comparison.result,
+            "compared": self._maintenance.comparison.result,
             "touched": self._note.touched,
             **self._preference.progress(),
             "speaks": self._config.protocols[1],
             "turn": self._lease_queue.who(),
             "turns": write_lock_report(self._lease_queue, self._leader.sequencer),
             "transactions": self._transactions.to_report(),
-            "receiving": self._upkeep.receiving,
+            "receiving": self._maintenance.receiving,
             "lacking": sorted(self._driver.view.awaits_copies),
             "archive": None if self._archiver is None else self._archiver.report(self._driver.view),
             "applying": _applying_status(self._busy.here()),
@@ -286,7 +286,7 @@ class Report:
         A node requests a snapshot when it is suspect, or has been stuck for COPY_AFTER_SECONDS.
         """
         if self._file_health.wants_copy() and self._driver.halted:
-            return self._upkeep.useful_from
+            return self._maintenance.useful_from
         stuck = self._applier.stuck
         if stuck is not None and monotonic() - stuck.since > COPY_AFTER_SECONDS:
             return self._driver.installable_from

@@ -12,6 +12,6 @@ The index takes no row locks, and is in no access set or dump. The old build ser
 - ``keys`` computes the keys of a stored value, and the keys that a search needs.
 - ``catalog`` has all that is stored: the stubs, triggers and tables.
 - ``declarations`` turns a model's index into a stub, and ``editor`` derives the triggers from the stubs.
-- ``pending_list`` writes the entries, either for the thread in ``upkeep`` or for the ``commands``.
+- ``pending_list`` writes the entries, either for the thread in ``maintenance`` or for the ``commands``.
 - ``lookups`` recognizes a search, ``planning`` chooses its keys, and ``narrowing`` adds the candidates to its query.
 """

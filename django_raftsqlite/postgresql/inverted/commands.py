@@ -19,8 +19,8 @@ from . import catalog
 from .catalog import Index
 from .declarations import is_served
 from .editor import is_supported, reconcile, remove_all
+from .maintenance import LEASE_SECONDS, LOCK
 from .pending_list import FEW_PENDING, Filer, count_rows, has_dead_entries
-from .upkeep import LEASE_SECONDS, LOCK
 
 T = TypeVar("T")
 
@@ -71,7 +71,7 @@ def _finish(connection: Any, progress: Progress) -> None:
 
 
 def _build(filer: Filer, look_up: catalog.LookUp, index: Index, progress: Progress) -> None:
-    """File rows until an index serves. Rows that the site writes meanwhile are left to the upkeep."""
+    """File rows until an index serves. Rows that the site writes meanwhile are left to the maintenance."""
     left = index.pending(look_up) if index.serving else count_rows(look_up, index)
     if index.building and not index.serving:
         left = max(left - index.building.rows, 0)

@@ -25,7 +25,7 @@ from ..expressions.sql import fill
 from ..index_terms import conditions_of, connects, is_column
 from ..shortcuts import Shortcut, switched_off
 from ..translations import Sql
-from . import catalog, upkeep
+from . import catalog, maintenance
 from .catalog import ENTRIES, HAS_TRIGGERS, INDEXES, PENDING, Definition
 from .declarations import columns_of, term_of
 from .keys import IMPOSSIBLE, UNREADABLE
@@ -105,7 +105,7 @@ class _IndexedLookup:
             return None
         # The process that wrote last may have ended, or may have written without the ORM's connection.
         if index.building or not index.serving or index.pending(look_up, FEW_PENDING) == FEW_PENDING:
-            upkeep.wake(Gateway.behind(compiler.connection), compiler.connection.settings_dict)
+            maintenance.wake(Gateway.behind(compiler.connection), compiler.connection.settings_dict)
         if (plan := Planner(compiler, reader, self._required).plan(index, search)) is None:
             return None
         sql, params = _select(index.definition, plan)

@@ -113,7 +113,7 @@ class Draft:
         if self.holders:
             self.holders = drop_unclaimed(connection, self.holders, self.locks)
 
-    def apply_upkeep(self, item: Item) -> None:
+    def apply_maintenance(self, item: Item) -> None:
         """Apply a log item that is not a request, such as a protocol upgrade or the registration of an origin."""
         state, ledger = self.state, self.ledger
         digest = new_digest(state.digest)

@@ -533,7 +533,7 @@ class StateMachine:
         for position, (item, seen, operation) in enumerate(items):
             draft.free_rows(self._connection)
             if operation is None:
-                draft.apply_upkeep(item)
+                draft.apply_maintenance(item)
                 continue
             outcome = self._settled(draft, operation.request)
             if outcome is None:

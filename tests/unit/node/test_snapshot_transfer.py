@@ -60,7 +60,7 @@ class World:
             driver=leader,
             applier=leader,
             leader=SimpleNamespace(expire_parts=self._advance),
-            upkeep=SimpleNamespace(make_copy=self._make),
+            maintenance=SimpleNamespace(make_copy=self._make),
         )
         self.folder = folder
         self.lacking = [f"member{number}" for number in range(count)]
@@ -76,7 +76,13 @@ class World:
 
         parts = Parts(self, name)
         self.targets[name] = SnapshotTarget(
-            self.folder / name, mode=0o600, layout=LAYOUT, worker=Inline(), host=parts, driver=parts, upkeep=parts
+            self.folder / name,
+            mode=0o600,
+            layout=LAYOUT,
+            worker=Inline(),
+            host=parts,
+            driver=parts,
+            maintenance=parts,
         )
 
     def _make(self, path: Path, go_on: Callable[[], None]) -> Copied:

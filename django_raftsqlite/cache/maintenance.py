@@ -36,7 +36,7 @@ class _Room:
     until: int = 0
 
 
-class Upkeep:
+class Maintenance:
     """Chooses entries to evict from this node's data, and adds their deletion to the next write.
 
     Any thread may use the object; a race only repeats a check. ``look`` runs a SELECT, and ``now`` returns the log

@@ -1,4 +1,4 @@
-"""After any history of writes, the upkeep of a GinIndex becomes idle within a bounded number of small writes.
+"""After any history of writes, the maintenance of a GinIndex becomes idle within a bounded number of small writes.
 
 `RAFTSQLITE_HISTORIES=500` runs more histories, and `RAFTSQLITE_SEED` says with which seed they begin.
 """
@@ -19,7 +19,7 @@ from django.db import connection, models, transaction
 
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, pending_list, upkeep
+from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list
 from tests.support.seeds import SOAK, choose_seed
 
 from .indexed import model_with, run
@@ -38,7 +38,7 @@ KEYS: list[Any] = [
 
 
 class Churn:
-    """Random writes of many rows to a new table. ``allowed`` is the number of writes left to the upkeep."""
+    """Random writes of many rows to a new table. ``allowed`` is the number of writes left to the maintenance."""
 
     def __init__(self, seed: int, gateway: Gateway) -> None:
         self.random, self.node, self.numbers = random.Random(seed), gateway, count()
@@ -87,7 +87,7 @@ class Churn:
         if not is_disturbed and self.random.random() < 0.5:
             build()
         with suppress(TransactionConflict):
-            while upkeep.Upkeep(self.node)._work():
+            while maintenance.Maintenance(self.node)._work():
                 pass
         for tag in ("old", "new"):
             tagged(self.model.objects, tag)
@@ -108,7 +108,7 @@ class Churn:
 
 
 @pytest.mark.timeout(1800)
-def test_the_upkeep_ends_after_any_history(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_the_maintenance_ends_after_any_history(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
     @contextmanager
     def watched(*arguments: Any) -> Iterator[Any]:
         churn.before_write()
@@ -121,7 +121,7 @@ def test_the_upkeep_ends_after_any_history(node: Gateway, monkeypatch: pytest.Mo
     monkeypatch.setattr(pending_list.Filer, "_transaction", watched)
     monkeypatch.setattr(pending_list, "BATCH_ROWS", LIMIT)
     monkeypatch.setattr(pending_list, "SWEPT_ENTRIES", LIMIT)
-    monkeypatch.setattr(upkeep.Upkeep, "_rest", lambda *_: None)
+    monkeypatch.setattr(maintenance.Maintenance, "_rest", lambda *_: None)
     first = choose_seed()
     for seed in range(first, first + HISTORIES):
         print(f"the history of seed {seed}")

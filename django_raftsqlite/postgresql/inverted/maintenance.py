@@ -42,8 +42,8 @@ class _Closed(Exception):
     """The node is closing."""
 
 
-class Upkeep:
-    """One process's upkeep of one database. Its thread runs only after :meth:`wake`, and while there is work.
+class Maintenance:
+    """One process's maintenance of one database. Its thread runs only after :meth:`wake`, and while there is work.
 
     ``_mutex`` guards ``_thread`` and ``_woken``. The times belong to the thread.
     """
@@ -140,22 +140,22 @@ class Upkeep:
             self._rest(BRIEF_SECONDS)
 
 
-_upkeeps: dict[Gateway, Upkeep] = {}
+_upkeeps: dict[Gateway, Maintenance] = {}
 os.register_at_fork(after_in_child=_upkeeps.clear)
 
 
 def wake(node: Gateway, settings: Mapping[str, Any]) -> None:
-    """Wake the upkeep of a database, given its entry in DATABASES. A test's database is left alone."""
+    """Wake the maintenance of a database, given its entry in DATABASES. A test's database is left alone."""
     if settings.get(TEST) or in_tests():
         return
-    if (upkeep := _upkeeps.get(node)) is None:
-        upkeep = _upkeeps.setdefault(node, Upkeep(node))
-        node.on_close(upkeep.close)
-    upkeep.wake()
+    if (maintenance := _upkeeps.get(node)) is None:
+        maintenance = _upkeeps.setdefault(node, Maintenance(node))
+        node.on_close(maintenance.close)
+    maintenance.wake()
 
 
 def waking(committed: Callable[[], None], config: NodeConfig, settings: Mapping[str, Any]) -> Callable[[], None]:
-    """Return a connection's callback for commits that also wakes the upkeep."""
+    """Return a connection's callback for commits that also wakes the maintenance."""
     node = Gateway.open(config)
 
     def callback() -> None:
