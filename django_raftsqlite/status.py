@@ -1,4 +1,4 @@
-"""The state of the node that serves an alias: its status and figures, and whether it is ready to serve.
+"""The state of the node that serves an alias: its status and metrics, and whether it is ready to serve.
 
 Pages and probes of the application, load balancers, orchestrators and health checks ask here.
 """
@@ -57,12 +57,12 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     """
     node = node_of(using)
     with connections[using].wrap_database_errors:
-        figures = node.figures()
+        metrics = node.metrics()
     return {
-        "counters": figures["counters"],
-        "writes": figures["writes"],
-        "histograms": figures["histograms"],
-        "recent": figures["recent"],
+        "counters": metrics["counters"],
+        "writes": metrics["writes"],
+        "histograms": metrics["histograms"],
+        "recent": metrics["recent"],
     }
 
 

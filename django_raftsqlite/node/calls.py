@@ -55,8 +55,8 @@ from .status.delays import Delays
 from .status.report import Report
 from .status_types import NodeStatus
 from .telemetry.clocks import DeadlineClock, LogTime
-from .telemetry.figures import end_of
 from .telemetry.measures import Measures
+from .telemetry.metrics import end_of
 from .threads import Applied, Latch, Stopped
 
 APPLY_GRACE_SECONDS = 0.05  # the wait for a version that was seen elsewhere, before the leader is consulted
@@ -213,7 +213,7 @@ class Calls:
             counts = attempt.request.kind not in {ItemKind.PART, ItemKind.LOCK}
             how = end_of(result) if counts and result is not None else None
             if how is not None:
-                self._measures.figures.ended(how, monotonic() - began)
+                self._measures.metrics.ended(how, monotonic() - began)
         return outcome
 
     def _note_outcome(self, request: Request, status: Status) -> None:
@@ -316,7 +316,7 @@ class Calls:
             self._transactions.begin(write_lock)
             self._serving.require_leader(NOT_GRANTED, timeout)
             granted = take_write_lock(self._lease_queue, write_lock, self._applied, left)
-            self._measures.figures.waited(monotonic() - began)
+            self._measures.metrics.waited(monotonic() - began)
             if granted is None:
                 raise self._not_granted(write_lock)
             if isinstance(granted, WriteLockDenied):
@@ -440,7 +440,7 @@ class Calls:
                 f"this node has not applied up to log index {index} within {timeout:g} s; it is at "
                 f"{self._applied.index}"
             )
-        self._measures.figures.confirmed(monotonic() - began)
+        self._measures.metrics.confirmed(monotonic() - began)
 
     def staleness(self, limit: float, *, timeout: float) -> float:
         age = self._leader_client.staleness.age()
@@ -591,14 +591,14 @@ class Calls:
             )
         return {**status, "log_time": self._log_time.now(), "slow_reads": self._slow_reads.slow}
 
-    def figures(self) -> dict[str, Any]:
+    def metrics(self) -> dict[str, Any]:
         return self._measures.to_builtins()
 
     def kept_waiting(self, transaction: str, request: bytes) -> float:
         return self._delays.longest(transaction) + self._delays.longest(request)
 
     def note(self, counts: Mapping[str, int]) -> None:
-        self._measures.figures.note(counts)
+        self._measures.metrics.note(counts)
 
     def _need(self, protocol: int, what: str, *, timeout: float) -> None:
         """Wait until the cluster uses at least this protocol version, or raise NotSupportedError naming ``what``."""

@@ -168,7 +168,7 @@ class HostedNode(Calls):
         self._note = FileNote(config)
         machine, suspect = open_machine(config, self._note, self._file_health.noted)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
-        self._lease_queue = LeaseQueue(self, self._measures.figures.lease_held.observe, config.lease_timeout)
+        self._lease_queue = LeaseQueue(self, self._measures.metrics.lease_held.observe, config.lease_timeout)
         self._arbiter = WriterArbiter(SpeculativeConnection(config.name, config.registrars, durable=config.durable))
         self._attempts = Attempts(config.folder, machine.applied_index)
         self._applier = applier = Applier(
@@ -178,7 +178,7 @@ class HostedNode(Calls):
             name=name,
             attempts=self._attempts,
             reserve=self._reserve,
-            figures=self._measures.figures,
+            metrics=self._measures.metrics,
             wal_limit=config.wal_limit,
             halted=suspect is not None,
         )
@@ -394,13 +394,13 @@ class HostedNode(Calls):
                 self._schedule_tick(TICK_SECONDS)
 
     def on_sync(self, seconds: float) -> None:
-        self._measures.figures.fsync.observe(seconds)
+        self._measures.metrics.fsync.observe(seconds)
 
     def on_read_lease(self, until: float, needed: int) -> None:
         self._lease_page.publish(until, needed)
 
     def on_commit_delayed(self, seconds: float) -> None:
-        self._measures.figures.read_lease_wait.observe(seconds)
+        self._measures.metrics.read_lease_wait.observe(seconds)
 
     def accepts_entries(self) -> bool:
         return self._applier.accepts_entries()
@@ -615,7 +615,7 @@ class HostedNode(Calls):
         address = self.config.address
         extra = {"raft_event": "write_aborted", "raft_node": address, "raft_index": abort.entry}
         logger.error("node %s, log entry %d: %s", address, abort.entry, abort, extra=extra)
-        self._measures.figures.aborted_writes += 1
+        self._measures.metrics.aborted_writes += 1
         self._aborts.latest = {"index": abort.entry, "time": time.time(), "text": str(abort)}
 
     def on_wrong_file(self, error: Distrust) -> None:

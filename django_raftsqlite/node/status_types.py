@@ -349,7 +349,7 @@ class NodeStatus(NodeMeasures):
     log_time: NotRequired[int]
 
 
-class HistogramFigures(TypedDict):
+class HistogramMetrics(TypedDict):
     """A histogram. ``counts`` has one count for each bound, and a last one for the values above all bounds."""
 
     bounds: list[float]
@@ -377,7 +377,7 @@ class Totals(TypedDict):
 
     counters: dict[str, int]
     writes: dict[str, int]
-    histograms: dict[str, HistogramFigures]
+    histograms: dict[str, HistogramMetrics]
 
 
 class NodeFigures(Totals):

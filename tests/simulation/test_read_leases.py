@@ -92,7 +92,7 @@ def hand_over(cluster):
 
 
 def delays(machine):
-    return machine.host._measures.figures.read_lease_wait
+    return machine.host._measures.metrics.read_lease_wait
 
 
 @pytest.mark.parametrize("where", ["first", "third"])

@@ -33,7 +33,7 @@ from ...sqlite.replay.summary import requests_in
 from ...sqlite.tables import Archive, State
 from ..integrity.divergence import Digests
 from ..interfaces import Host, Outcomes
-from ..telemetry.figures import Figures
+from ..telemetry.metrics import Metrics
 from ..threads import Applied
 from .attempts import NO_POSITION, Attempts
 from .checkpoints import Checkpoints
@@ -159,13 +159,13 @@ class Applier:
         name: str,
         attempts: Attempts,
         reserve: Reserve,
-        figures: Figures,
+        metrics: Metrics,
         wal_limit: int,
         halted: bool = False,
     ) -> None:
         """Set up the applier. If ``halted`` is true, no entry is applied until the untrusted file is replaced."""
         self._host = host
-        self._figures = figures
+        self._metrics = metrics
         self._machine = machine
         self._arbiter = arbiter
         self._attempts = attempts
@@ -498,7 +498,7 @@ class Applier:
                 settled(outcomes)
             for applied, digest, seconds, transactions, size in steps:
                 self.digests.add(applied, digest)
-                self._figures.applied(seconds, transactions, size)
+                self._metrics.applied(seconds, transactions, size)
             if steps:
                 self._publish(steps[-1][0], outcomes)
         except Distrust as error:
@@ -693,7 +693,7 @@ class Applier:
             outcomes = self._until_it_works(index, term, payload, aborts)
         finally:
             self._present = None
-        self._figures.applied(monotonic() - began, len(outcomes), len(payload))
+        self._metrics.applied(monotonic() - began, len(outcomes), len(payload))
         # This may be a later entry's digest, if a batch that reported an error was in fact committed.
         self.digests.add(self._machine.applied_index, self._machine.digest)
         for abort in aborts.values():

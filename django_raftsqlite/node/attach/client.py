@@ -137,9 +137,9 @@ class AttachedNode:
         availability: Availability = self._call(["availability"], self.config.timeout)
         return availability
 
-    def figures(self) -> dict[str, Any]:
-        figures: dict[str, Any] = self._call(["figures"], self.config.timeout)
-        return figures
+    def metrics(self) -> dict[str, Any]:
+        metrics: dict[str, Any] = self._call(["figures"], self.config.timeout)
+        return metrics
 
     def kept_waiting(self, transaction: str, request: bytes) -> float:
         return float(self._call(["kept_waiting", transaction, request], CLOSE_TIMEOUT_SECONDS))

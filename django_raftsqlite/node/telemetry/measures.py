@@ -23,7 +23,7 @@ from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages.members import MemberReport
 from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
 from .clocks import Clocks
-from .figures import Figures, Recent
+from .metrics import Metrics, Recent
 from .releases import installed_release
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -91,7 +91,7 @@ def newest(known: Iterable[BackupStatus | None]) -> BackupStatus | None:
 class Measures:
     """The metrics that a node's components collect, for the status. The node bases no decision on them.
 
-    The components write to ``figures`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop
+    The components write to ``metrics`` and ``clocks``. All methods except :meth:`to_builtins` belong to the loop
     thread.
     """
 
@@ -106,15 +106,15 @@ class Measures:
         self._since = monotonic()
         self._ready_at: int | None = None
         self._ready = False
-        self.figures = Figures()
+        self.metrics = Metrics()
         self.clocks = Clocks()
-        self.recent = Recent(self.figures.commit)
+        self.recent = Recent(self.metrics.commit)
 
     def on_view(self, view: RaftView) -> None:
         """Handle a change of the Raft state: count elections, and emit an event when there is a new leader."""
         before, self._view = self._view, view
         if view.role in {"candidate", "leader"} and (before is None or view.term != before.term):
-            self.figures.elections += 1
+            self.metrics.elections += 1
         if view.leader != self._leader:
             self._leader, self._since = view.leader, monotonic()
         if view.leader is None or self._led == (view.leader, view.term):
@@ -122,7 +122,7 @@ class Measures:
         previous, self._led = self._led, (view.leader, view.term)
         if previous is not None and previous[0] == view.leader:
             return  # elected again
-        self.figures.leader_changes += 1
+        self.metrics.leader_changes += 1
         former = None if previous is None else previous[0]
         logger.info(
             "node %s follows the leader %s in term %d",
@@ -223,4 +223,4 @@ class Measures:
 
     def to_builtins(self) -> dict[str, Any]:
         """Return the node's counters, histograms and time series as built-in types. Any thread may call this."""
-        return {**self.figures.to_builtins(), "recent": self.recent.to_builtins()}
+        return {**self.metrics.to_builtins(), "recent": self.recent.to_builtins()}

@@ -1,6 +1,6 @@
 """The counters and histograms of a node, covering all of the node's processes since the current host started.
 
-:class:`Figures` has the totals, and :class:`Recent` has a time series of the last minutes.
+:class:`Metrics` has the totals, and :class:`Recent` has a time series of the last minutes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from ...common.clock import monotonic
 from ...exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from ...sqlite.entry import Outcome, Status
-from ..status_types import HistogramFigures, RecentPoint, Totals
+from ..status_types import HistogramMetrics, RecentPoint, Totals
 
 SECONDS = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 60.0)
 BYTES = (256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0)
@@ -48,7 +48,7 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
-    def to_builtins(self) -> HistogramFigures:
+    def to_builtins(self) -> HistogramMetrics:
         """Return the histogram as built-in types."""
         return {"bounds": list(self.bounds), "counts": list(self.counts), "sum": self.sum}
 
@@ -68,7 +68,7 @@ def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> fl
     return bounds[-1]
 
 
-class Figures:
+class Metrics:
     """The counters and histograms of a hosted node.
 
     Each figure has one writer, so that neither the loop thread nor the apply thread ever waits for a figure.

@@ -9,13 +9,13 @@ import pytest
 
 from django_raftsqlite.exceptions import CommitOutcomeUnknown, LeaseTimeout, Unavailable
 from django_raftsqlite.node.api import LeaseLost
-from django_raftsqlite.node.telemetry.figures import (
+from django_raftsqlite.node.telemetry.metrics import (
     ENDS,
     NOTES,
     POINT_INTERVAL_SECONDS,
     POINTS,
-    Figures,
     Histogram,
+    Metrics,
     Recent,
     end_of,
     quantile,
@@ -26,7 +26,7 @@ from tests.support.clocks import Clock
 DEADLINE = 20.0
 
 
-# Figures
+# Metrics
 
 
 def test_a_histogram_counts_each_value_once_at_the_least_bound_that_holds_it() -> None:
@@ -45,19 +45,19 @@ def test_a_quantile_lies_within_the_bucket_that_holds_it() -> None:
 
 
 def test_threads_that_count_at_the_same_time_lose_nothing() -> None:
-    figures = Figures()
+    metrics = Metrics()
 
     def work() -> None:
         for _ in range(2000):
-            figures.ended("done", 0.001)
-            figures.note({"rebases": 1, "unheard of": 1})
+            metrics.ended("done", 0.001)
+            metrics.note({"rebases": 1, "unheard of": 1})
 
     threads = [threading.Thread(target=work) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    plain = figures.to_builtins()
+    plain = metrics.to_builtins()
     assert plain["writes"] == {**dict.fromkeys(ENDS, 0), "done": 8000}
     assert sum(plain["histograms"]["commit"]["counts"]) == 8000
     assert plain["counters"] == {
