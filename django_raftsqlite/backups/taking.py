@@ -31,7 +31,7 @@ from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
 from ..signals import send_backup_finished
 from ..sqlite import forking
-from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import register
 from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
@@ -251,7 +251,7 @@ class _BackupRun:
         """Return the copy's state, archive and database id. Raises BackupFailed if the database is damaged."""
         self.progress.say("checking the copy")
         with forking.opening:
-            connection = Connection(str(copy), flags=apsw.SQLITE_OPEN_READWRITE)
+            connection = SQLiteConnection(str(copy), flags=apsw.SQLITE_OPEN_READWRITE)
         with closing(connection):
             # Without a WAL, the backup can be opened in a read-only directory.
             connection.pragma("journal_mode", "delete")

@@ -44,7 +44,7 @@ WAITING = 1000
 """The most records that may be queued for handlers. Further records are dropped and counted."""
 
 
-class Delivery:
+class LogQueue:
     """A queue that passes records to handlers, in order, on a thread that starts with the first record.
 
     Any thread may call :meth:`put` and :meth:`close`. Only the queue's thread calls the handlers.
@@ -93,7 +93,7 @@ class Delivery:
                 )
 
 
-_delivery = Delivery()
+_delivery = LogQueue()
 
 
 class PackageLogger(logging.Logger):
@@ -127,7 +127,7 @@ def close(timeout: float = 2.0) -> None:
 
 def _begin_anew() -> None:
     global _delivery  # noqa: PLW0603 - the thread does not survive a fork
-    _delivery = Delivery()
+    _delivery = LogQueue()
 
 
 os.register_at_fork(after_in_child=_begin_anew)

@@ -20,7 +20,7 @@ from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
-from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.names import Names, function, scan, schema_uses, without_kind
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
 from ..sqlite.errors import POSTGRESQL_PREFIXES
@@ -86,7 +86,7 @@ def _needed_version(name: str) -> int:
     return next((since for start, since in _SINCE.items() if name.startswith(start)), POSTGRESQL_FUNCTIONS_SINCE)
 
 
-def _our_names(node: Node, connection: Connection, sql: str) -> set[str]:
+def _our_names(node: Node, connection: SQLiteConnection, sql: str) -> set[str]:
     """Return our functions and collations that a write uses.
 
     The schema counts too: an old migration may have created a trigger or a view that calls an everyday function.

@@ -30,7 +30,7 @@ from .locking.write_set import TOO_LARGE
 from .pinning import Pins
 from .reading import Readers
 from .script import Step
-from .transaction import State, Transaction
+from .transaction import Phase, Transaction
 from .waiting.deadline import Deadline
 from .waiting.local_reads import LocalReads
 
@@ -138,10 +138,10 @@ class CooperativeTransaction(Transaction):
     def _saw_the_newest(self) -> bool:
         # After yielding, the session's base belongs to the reservation of ids, not to the script.
         has_locks = self._own_locks is not None and self._locks.are_granted
-        return self.state is not State.YIELDED and not has_locks and super()._saw_the_newest()
+        return self.state is not Phase.YIELDED and not has_locks and super()._saw_the_newest()
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
-        if self.state is State.YIELDED:
+        if self.state is Phase.YIELDED:
             raise LeaseLost("the transaction has stepped aside")
         if self._own_locks is None:
             session.commit(statements, timeout=self._timeout, fences=self._fences)
@@ -249,7 +249,7 @@ class CooperativeTransaction(Transaction):
         return result
 
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
-        if self.session is None or self.state is not State.HAS_WRITE_LOCK:
+        if self.session is None or self.state is not Phase.HAS_WRITE_LOCK:
             return None
         # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
         unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
@@ -285,7 +285,7 @@ class CooperativeTransaction(Transaction):
         """
         with self._mutex:
             session = self.session
-            if session is not None and self.state is State.HAS_WRITE_LOCK:
+            if session is not None and self.state is Phase.HAS_WRITE_LOCK:
                 with suppress(Error, LeaseLost, apsw.Error):
                     self.deadline.restart()
                     self._yield_lock(session, max(session.yield_lock(), at_least))

@@ -19,7 +19,7 @@ from ..exceptions import (
     OperationalError,
     ProgrammingError,
 )
-from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.errors import POSTGRESQL_CODES, StatementError, convert_error
 from ..sqlite.file.readers import ReaderPool
 
@@ -115,7 +115,7 @@ def from_reader(error: Exception) -> Exception:
 
 
 @contextmanager
-def borrowed(pool: ReaderPool) -> Iterator[Connection]:
+def borrowed(pool: ReaderPool) -> Iterator[SQLiteConnection]:
     """Lend a reader to a ``with`` block, and convert the block's APSW errors to PEP 249's exceptions.
 
     A transaction that the block leaves open is rolled back.

@@ -39,7 +39,7 @@ from .counting import Inserted
 from .errors import borrowed, from_reader, from_statement
 from .locking import write_set
 from .locking.owner import RowLocked, rolled_back
-from .locking.pace import Pace
+from .locking.pace import JobPace
 from .locking.statements import LockingStatement
 from .locking.upgrade import JOB_SECONDS
 from .locking.write_set import Write, WriteSet
@@ -75,7 +75,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         self._freshen = freshen
         self._has_write_set = False
         self._write_set = WriteSet()
-        self._pace = Pace()
+        self._pace = JobPace()
         self._view: View | None = None
         self._content = object()  # the name by which a view with the whole write set is found
         self._has_no_view = self._may_violate = False

@@ -19,7 +19,7 @@ from ..common.interruptions import interruptible, raise_if_interruption
 from ..exceptions import OperationalError
 from ..sqlite import forking
 from ..sqlite.determinism import clock
-from ..sqlite.determinism.connections import Connection, Snapshot
+from ..sqlite.determinism.connections import Snapshot, SQLiteConnection
 from ..sqlite.determinism.vfs import raise_dropped
 from ..sqlite.entry import Row
 from ..sqlite.file.page_cache import PageCache
@@ -61,7 +61,7 @@ class Reader:
 
     __slots__ = ("cache", "connection", "open", "reusable", "spare")
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SQLiteConnection) -> None:
         self.connection = connection
         self.cache = PageCache(connection)
         self.open = 0
@@ -128,7 +128,7 @@ class Answer:
         self.inserted = inserted
 
 
-class Owner(Protocol):
+class StreamOwner(Protocol):
     """The interface through which a Stream (a half-read SELECT) reports to the object that lent the reader.
 
     ``lock`` is the Connection's lock. A stream calls ``began()`` when created, and ``finished()`` when the reader is
@@ -161,7 +161,7 @@ class Stream:
         raw: apsw.Cursor,
         reader: Reader,
         first: list[Row],
-        owner: Owner,
+        owner: StreamOwner,
         *,
         read: Read | None,
         failure: Exception | None,
@@ -298,7 +298,7 @@ class Stream:
             self._owner.finished(self.reader)
 
 
-def select(reader: Reader, sql: str, parameters: Any, owner: Owner, read: Read | None = None) -> Answer:
+def select(reader: Reader, sql: str, parameters: Any, owner: StreamOwner, read: Read | None = None) -> Answer:
     """Start a read on ``reader``, and finish at once if there are few rows.
 
     If given, ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of
@@ -385,7 +385,7 @@ def bind(reader: Reader, sql: str, parameters: Any) -> Any:
     return adapted or None
 
 
-class Holder(Protocol):
+class SnapshotHolder(Protocol):
     """A transaction that holds a read snapshot on ``reader``."""
 
     @property
@@ -409,7 +409,7 @@ class Readers:
         self.chunked = False  # whether the running statement's rows will be fetched in parts, and may be very many
         self._pool = pool
         self._streams: weakref.WeakSet[Stream] = weakref.WeakSet()
-        self._holder: weakref.ref[Holder] | None = None
+        self._holder: weakref.ref[SnapshotHolder] | None = None
         self._alterations: list[Callable[[apsw.Connection], object]] = []
         pool.join(self)
 
@@ -494,7 +494,7 @@ class Readers:
         reader.open = is_held + sum(each.has_reader and each.reader is reader for each in list(self._streams))
         reader.ended()
 
-    def holds(self, transaction: Holder | None) -> None:
+    def holds(self, transaction: SnapshotHolder | None) -> None:
         """Record the transaction that has opened a snapshot, or None when the snapshot is closed."""
         self._holder = None if transaction is None else weakref.ref(transaction)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from ..exceptions import TransactionConflict
-from ..sqlite.determinism.connections import Connection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.entry import NewIds, Result, Row, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
 from ..sqlite.replay.execution import RowHash, hashing, run
@@ -176,7 +176,7 @@ class Script:
                 if place >= len(outcomes) or not item.same(outcomes[place]):
                     raise _conflict(item.statement.sql, "would now give a different result")
 
-    def holds_on(self, reader: Connection) -> bool:
+    def holds_on(self, reader: SQLiteConnection) -> bool:
         """Return whether a script without writes gives the same results in the snapshot that ``reader`` has open."""
         reads = (item for item in self._items if isinstance(item, Read) and _is_query(item))
         return self.repeatable and all(read.same(_outcome(reader, read.rerun)) for read in reads)
@@ -199,7 +199,7 @@ def _is_query(item: Read | Step) -> bool:
     return isinstance(item, Read) and traits(item.statement.sql).verb not in {"SAVEPOINT", "RELEASE", "ROLLBACK"}
 
 
-def _outcome(reader: Connection, statement: Statement) -> Result | StatementError:
+def _outcome(reader: SQLiteConnection, statement: Statement) -> Result | StatementError:
     try:
         return run(reader, statement)
     except Exception as error:

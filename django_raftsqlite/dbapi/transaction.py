@@ -1,6 +1,6 @@
 """A transaction from BEGIN to COMMIT: a read snapshot that becomes a write session at its first write.
 
-These are the values of :class:`State`::
+These are the values of :class:`Phase`::
 
                  a read                  a write, or a locking read
     BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄─────────────┐
@@ -55,7 +55,7 @@ _LARGEST_SEED = 2**63 - 1
 _NOTABLE_SECONDS = 0.25  # A warning names the slowest statement that took this long, or else the first write.
 
 
-class State(Enum):
+class Phase(Enum):
     """Where a transaction is between BEGIN and its end."""
 
     EMPTY = auto()
@@ -160,17 +160,17 @@ class Transaction(ABC):
             self._timeouts = self._idling_longer()
 
     @property
-    def state(self) -> State:
+    def state(self) -> Phase:
         """The transaction's state."""
         if self.over:
-            return State.OVER
+            return Phase.OVER
         if self.lost is not None:
-            return State.LOST
+            return Phase.LOST
         if self._waits_for_row:
-            return State.WAITS_FOR_ROW
+            return Phase.WAITS_FOR_ROW
         if self.session is not None:
-            return State.YIELDED if self.session is self._ended_session else State.HAS_WRITE_LOCK
-        return State.EMPTY if self.reader is None else State.SNAPSHOT
+            return Phase.YIELDED if self.session is self._ended_session else Phase.HAS_WRITE_LOCK
+        return Phase.EMPTY if self.reader is None else Phase.SNAPSHOT
 
     @property
     def has_written(self) -> bool:
@@ -474,7 +474,7 @@ class Transaction(ABC):
                 raise not_in_time(error) from error
             except BaseException as error:
                 session.rollback()
-                if isinstance(error, LeaseTimeout) and self.state is not State.WAITS_FOR_ROW:
+                if isinstance(error, LeaseTimeout) and self.state is not Phase.WAITS_FOR_ROW:
                     raise not_in_time(error) from error
                 raise
             finally:

@@ -22,7 +22,7 @@ from ..node.api import Availability, Ended, NodeConfig
 from ..node.status_types import NodeStatus
 from ..node.telemetry.clocks import uptime
 from ..node.telemetry.releases import installed_release, is_outdated
-from ..sqlite.determinism.connections import Connection as SQLiteConnection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.entry import Fence, Result, Row, SQLiteValue
 from ..sqlite.replay.locks import MAX_LEASE_MS, MAX_NAME_LENGTH
 from ..sqlite.tables import PREFIX

@@ -26,7 +26,7 @@ from ..node.process import ProcessNode
 from ..node.registry import attach_node, find_node, open_node
 from ..node.status_types import NodeStatus
 from ..sqlite import forking
-from ..sqlite.determinism.connections import Connection as SQLiteConnection
+from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import apsw
 
 from ..sqlite import forking
-from ..sqlite.determinism.connections import Connection, open_reader
+from ..sqlite.determinism.connections import SQLiteConnection, open_reader
 from ..sqlite.determinism.functions import Registrar, register
 from ..sqlite.file.overlay import open_overlay
 from ..sqlite.free_space import best_place
@@ -24,10 +24,10 @@ class DatabaseFile(NamedTuple):
     path: Path
     registrars: tuple[Registrar, ...]
 
-    def open_reader(self) -> Connection:
+    def open_reader(self) -> SQLiteConnection:
         return open_reader(self.path, self.registrars)
 
-    def overlay(self) -> AbstractContextManager[Connection]:
+    def overlay(self) -> AbstractContextManager[SQLiteConnection]:
         """Lend a connection whose writes never reach the file. The process must not otherwise have the file open."""
         return open_overlay(self.path, self.registrars)
 
@@ -35,10 +35,10 @@ class DatabaseFile(NamedTuple):
         """Return a folder with room for temporary files. Raises OSError."""
         return best_place(self.path).folder
 
-    def open_other(self, path: Path | None, *, writable: bool = True) -> Connection:
+    def open_other(self, path: Path | None, *, writable: bool = True) -> SQLiteConnection:
         """Open another, unreplicated SQLite file, which must exist. With None, open an empty database in memory."""
         flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
         with forking.opening:
-            connection = Connection(":memory:" if path is None else str(path), flags=flags)
+            connection = SQLiteConnection(":memory:" if path is None else str(path), flags=flags)
         register(connection, self.registrars)
         return connection

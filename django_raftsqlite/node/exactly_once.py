@@ -25,7 +25,7 @@ from ..exceptions import (
     OperationalError,
     Unavailable,
 )
-from ..sqlite.entry import Base, Fence, ItemKind, Outcome, RequestId, Statements, Status, Transaction
+from ..sqlite.entry import Base, Fence, ItemKind, LoggedTransaction, Outcome, RequestId, Statements, Status
 from ..sqlite.replay.parts import Part, TransactionTooLarge, encode_part, encode_pieces
 from ..sqlite.tables import read_protocol
 from .api import Backend, BackendSession, Conflict, NodeConfig
@@ -33,10 +33,10 @@ from .backends import MIN_WAIT_SECONDS, RETRY_SECONDS, Backends, left
 from .errors import raise_unless_done, unknown
 from .fences import VARIABLE, from_environment
 from .messages.locks import ANY_TABLE, Access
-from .requests import Encoded, OriginClosed, Request
+from .requests import EncodedRequest, OriginClosed, Request
 from .telemetry import tracing
 
-Encode = Callable[[RequestId, int], Encoded]
+Encode = Callable[[RequestId, int], EncodedRequest]
 
 IDLE_SECONDS = 1800.0
 """The idle seconds after which a process takes a new origin, because the cluster may soon forget the old one."""
@@ -92,7 +92,7 @@ class Origin:
             return old if opened else None
 
     def create(
-        self, encode: Callable[[RequestId, int], Encoded], *, solo: bool, lease: bytes | None = None
+        self, encode: Callable[[RequestId, int], EncodedRequest], *, solo: bool, lease: bytes | None = None
     ) -> Request:
         """Number a new request, encode it with ``encode(id, low_water)``, and track it until :meth:`forget`.
 
@@ -181,9 +181,9 @@ class RequestSender:
             self._need_locks()
             fences = (*self._fences, *fences)
 
-        def encode(request: RequestId, low_water: int) -> Encoded:
+        def encode(request: RequestId, low_water: int) -> EncodedRequest:
             limit = self._config.max_transaction_bytes
-            transaction = Transaction(request, low_water, statements, base, pragmas, fences=fences, **fields)
+            transaction = LoggedTransaction(request, low_water, statements, base, pragmas, fences=fences, **fields)
             try:
                 return encode_pieces(transaction, limit=limit)
             except TransactionTooLarge as error:

@@ -20,7 +20,7 @@ from ..raft.clock import until_multiple
 from ..raft.config import RaftView
 from ..raft.driver import RaftDriver
 from ..raft.members import Members
-from ..raft.net.handshake import Difference, Facts, Hello
+from ..raft.net.handshake import Facts, Hello, Mismatch
 from ..raft.storage.log import LogFault, StateMismatch
 from ..sqlite.determinism.connections import Snapshot
 from ..sqlite.dry_run.speculative import SpeculativeConnection
@@ -408,7 +408,7 @@ class HostedNode(Calls):
     def may_propose(self) -> bool:
         return self._applier.accepts_entries() and not self._driver.yielding
 
-    def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
+    def compare(self, here: Hello, there: Hello) -> Iterable[Mismatch]:
         return self._agreement.compare(here, there)
 
     def progress(self) -> MemberReport:

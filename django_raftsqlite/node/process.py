@@ -162,7 +162,7 @@ class ProcessNode:
         nowait: bool = False,
         timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
-    ) -> Session:
+    ) -> ProcessSession:
         deadline = monotonic() + timeout
 
         def begin(backend: Backend, left: float) -> BackendSession:
@@ -180,13 +180,15 @@ class ProcessNode:
         pragmas: Mapping[str, int],
         *,
         nowait: bool,
-    ) -> Session:
+    ) -> ProcessSession:
         if nowait and not self.origin.opened:
             # Opening the origin may block as long as another transaction holds the lease, which nowait must report at
             # once. COMMIT could not open the origin either, because opening waits for the lease to end.
             self._backends.call_idempotent(begin, deadline).rollback()
         self.request_sender.need_origin(deadline)
-        return Session(self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas)
+        return ProcessSession(
+            self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas
+        )
 
     def require_content(self) -> None:
         """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
@@ -362,7 +364,7 @@ class ProcessNode:
                 backend.close_origin(node.origin.id)
 
 
-class Session:
+class ProcessSession:
     """A :class:`~django_raftsqlite.node.api.WriteSession` that wraps a backend's session.
 
     The COMMIT is resent through the next backend if the host is lost.

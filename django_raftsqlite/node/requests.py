@@ -22,7 +22,7 @@ class Pieces(Protocol):
     def __setitem__(self, number: int, data: bytes, /) -> None: ...
 
 
-class Encoded(Protocol):
+class EncodedRequest(Protocol):
     """An encoded request of a process: a transaction, or a file to restore."""
 
     @property

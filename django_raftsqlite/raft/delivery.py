@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from .config import RaftView
 from .member.reads import Done
-from .net.handshake import Difference, Hello
+from .net.handshake import Hello, Mismatch
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -61,7 +61,7 @@ class Listener(Protocol):
         """Return whether the listener accepts more committed entries. Delivery pauses while the result is False."""
         return True
 
-    def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Difference]:
+    def compare(self, _here: Hello, _there: Hello, /) -> Iterable[Mismatch]:
         """Return the differences between this node's environment and a peer's, as their handshakes describe them.
 
         A fatal difference prevents the session. Any other difference is logged as a warning.

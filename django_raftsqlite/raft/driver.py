@@ -26,11 +26,11 @@ from .member.leases import ReadLease
 from .member.replica import Replica
 from .members import ChangeRefused, Member, Members
 from .net.certificates import Certificates
-from .net.handshake import Difference, Facts, Hello, Identity
+from .net.handshake import Facts, Hello, Identity, Mismatch
 from .net.history import FACT, committed, log_end, marks, parting
 from .net.session import PeerFault
 from .net.transport import Transport
-from .storage.abort_records import AbortRecord, Step, Verdict, verdicts
+from .storage.abort_records import AbortPhase, AbortRecord, Verdict, verdicts
 from .storage.log import LogFault, RaftLog, StateMismatch
 from .thread import LoopThread, lower_switch_interval
 
@@ -171,7 +171,7 @@ class RaftDriver:
             self._want_settle()
         return place
 
-    def move(self, step: Step, subject: int, payload: bytes) -> None:
+    def move(self, step: AbortPhase, subject: int, payload: bytes) -> None:
         """Append a record, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
@@ -546,7 +546,7 @@ class RaftDriver:
         """
         self._fail(reason)
 
-    # Life cycle (thread.Owner)
+    # Life cycle (thread.LoopOwner)
 
     async def on_start(self) -> None:
         config = self.config
@@ -607,7 +607,7 @@ class RaftDriver:
             second_secret=config.second_secret,
         )
 
-    def _differences(self, here: Hello, there: Hello) -> Iterator[Difference]:
+    def _differences(self, here: Hello, there: Hello) -> Iterator[Mismatch]:
         """Yield the differences in log history and environment between this member and an authenticated peer."""
         assert self._log is not None
         peer_marks = there.facts.get(FACT, "")
@@ -618,7 +618,7 @@ class RaftDriver:
             replica.bootstrapping.note_peer_log_end(there.source, *log_end(peer_marks))
             parted = replica.note_peer_commit(there.source, *newest)
         if parted is not None:
-            yield Difference(
+            yield Mismatch(
                 f"the logs of {here.source:.60} and {there.source:.60} diverge after entry {parted[0]}, before "
                 f"{parted[1] + 1}: they are two histories, and neither node accepts the other's entries. "
                 "docs/runbook.md#two-histories says how to choose",

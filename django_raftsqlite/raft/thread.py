@@ -28,7 +28,7 @@ SWITCH_INTERVAL_SECONDS = 0.0005
 _threads: weakref.WeakSet[LoopThread] = weakref.WeakSet()
 
 
-class Owner(Protocol):
+class LoopOwner(Protocol):
     """The callbacks of a :class:`LoopThread`, run on the loop's thread. :class:`~.driver.RaftDriver` is the owner."""
 
     async def on_start(self) -> None:
@@ -71,7 +71,7 @@ class LoopThread:
     No task or timer of the loop runs after the thread has ended.
     """
 
-    def __init__(self, name: str, owner: Owner) -> None:
+    def __init__(self, name: str, owner: LoopOwner) -> None:
         self._owner = owner
         self._name = name
         self._selector: selectors.BaseSelector | None = None

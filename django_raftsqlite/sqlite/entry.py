@@ -196,8 +196,8 @@ class Status(enum.IntEnum):
 class Outcome:
     """The status and result of a request. ``code`` is SQLite's extended code for ERROR and ABORTED, otherwise 0.
 
-    If the request carries several independent writes (``Transaction.groups``), ``groups`` holds one list per write,
-    with the result of each statement. The list of a failed write ends with the error.
+    If the request carries several independent writes (``LoggedTransaction.groups``), ``groups`` holds one list per
+    write, with the result of each statement. The list of a failed write ends with the error.
     """
 
     status: Status
@@ -290,7 +290,7 @@ class Statements(Protocol):
 
 
 @dataclass(slots=True)
-class Transaction:
+class LoggedTransaction:
     """The unit that is applied atomically: one autocommit statement, or the net writes of an ``atomic()`` block.
 
     - ``base`` is the state that the transaction was written against, or None for an autocommit statement.
@@ -447,7 +447,7 @@ def statement_to_builtins(statement: Statement) -> tuple[Any, ...]:
     return statement[:5] if statement.counts is None else statement
 
 
-def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
+def transaction_head(transaction: LoggedTransaction) -> tuple[Any, ...]:
     """Return the fields that precede the statements in an encoded transaction, as built-in types."""
     optional: list[Any] = [transaction.definitions, tuple(transaction.groups), tuple(transaction.fences)]
     optional += transaction.row_claim, transaction.preconditions
@@ -464,11 +464,11 @@ def transaction_head(transaction: Transaction) -> tuple[Any, ...]:
     )
 
 
-def make_transaction(head: Sequence[Any], statements: Statements) -> Transaction:
+def make_transaction(head: Sequence[Any], statements: Statements) -> LoggedTransaction:
     """Build a transaction from a :func:`transaction_head` and statements. Raises TypeError or ValueError."""
     origin, sequence, low_water, base, pragmas, solo, *optional = head
     request, known_base = RequestId(origin, sequence), None if base is None else Base(*base)
-    transaction = Transaction(request, low_water, statements, known_base, pragmas, solo, *optional)
+    transaction = LoggedTransaction(request, low_water, statements, known_base, pragmas, solo, *optional)
     if transaction.fences != ():
         transaction.fences = tuple(Fence(*fence) for fence in transaction.fences)
     if transaction.row_claim is not None:
@@ -487,7 +487,7 @@ def make_statement(fields: Sequence[Any]) -> Statement:
     return statement if statement.counts is None else statement._replace(counts=Counts(*statement.counts))
 
 
-def decode_transaction(data: bytes) -> Transaction:
+def decode_transaction(data: bytes) -> LoggedTransaction:
     """Decode a transaction from its complete msgpack encoding. Raises MalformedEntry."""
     try:
         *head, statements = unpack(data)

@@ -16,8 +16,8 @@ import msgpack
 from .entry import (
     Item,
     ItemKind,
+    LoggedTransaction,
     RequestId,
-    Transaction,
     decode_entry,
     decode_transaction,
     make_transaction,
@@ -72,7 +72,7 @@ class LaterWrites:
         self._base, self._definitions = state.base, state.definitions
         self._earlier: set[bytes] = set()
         self._recent: OrderedDict[RequestId, None] = OrderedDict()
-        self._heads: dict[RequestId, Transaction] = {}
+        self._heads: dict[RequestId, LoggedTransaction] = {}
         self._tables: set[str] | None = None  # the tables where the request adds or deletes rows; None if unknown
 
     @property
@@ -111,7 +111,7 @@ class LaterWrites:
         except MalformedEntry:
             self.lost.add(0)  # a newer release may have written the entry
 
-    def _decode(self, item: Item) -> tuple[RequestId | None, Transaction | None]:
+    def _decode(self, item: Item) -> tuple[RequestId | None, LoggedTransaction | None]:
         """Return an item's request id and transaction. Either is None if the item has none.
 
         A transaction that was split across several log entries is returned without its statements.
@@ -142,7 +142,7 @@ class LaterWrites:
             self._recent.popitem(last=False)
         return True
 
-    def _tally_of(self, transaction: Transaction | None) -> Tally:
+    def _tally_of(self, transaction: LoggedTransaction | None) -> Tally:
         if transaction is None:  # a restore, or a transaction whose first part is older than the request
             return self.rerun
         base = transaction.base
@@ -153,7 +153,7 @@ class LaterWrites:
             return self.lost
         return self.renumbered if self._returns_other_ids(transaction) else self.rerun
 
-    def _returns_other_ids(self, transaction: Transaction) -> bool:
+    def _returns_other_ids(self, transaction: LoggedTransaction) -> bool:
         tables = self._tables
         if not transaction.statements:
             return tables is None or bool(tables)
@@ -165,7 +165,7 @@ class LaterWrites:
         )
 
 
-def _tables_with_other_ids(transaction: Transaction) -> set[str]:
+def _tables_with_other_ids(transaction: LoggedTransaction) -> set[str]:
     """Return the tables in which a transaction adds or deletes rows, judging by its statements."""
     texts = {statement.sql for statement in transaction.statements}
     return {_table(sql) for sql in texts if traits(sql).verb in {"INSERT", "REPLACE", "DELETE"}}

@@ -120,7 +120,7 @@ class Archive(NamedTuple):
 
 
 @dataclass(slots=True)
-class Origin:
+class OriginRecord:
     """The record of a process that may send requests.
 
     ``low_water`` is the lowest sequence number whose outcome is kept. ``version`` and ``time`` are the database
@@ -225,13 +225,13 @@ def load_outcome(connection: apsw.Connection, request: RequestId) -> Outcome | N
     return decode_outcome(encoded)
 
 
-def load_origins(connection: apsw.Connection) -> dict[bytes, Origin]:
+def load_origins(connection: apsw.Connection) -> dict[bytes, OriginRecord]:
     """Return the records of all processes that are registered to send requests, by id."""
     rows: Any = connection.execute(
         "SELECT o.origin, o.low_water, o.version, o.time,"
         " (SELECT max(sequence) FROM _raftsqlite_outcome p WHERE p.origin = o.origin) FROM _raftsqlite_origin o"
     )
-    return {origin: Origin(low, version, time, highest or 0) for origin, low, version, time, highest in rows}
+    return {origin: OriginRecord(low, version, time, highest or 0) for origin, low, version, time, highest in rows}
 
 
 def load_archive(connection: apsw.Connection) -> Archive | None:

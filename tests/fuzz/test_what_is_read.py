@@ -22,12 +22,12 @@ from django_raftsqlite.sqlite.entry import (
     Entry,
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Result,
     Statement,
     Status,
-    Transaction,
     decode_entry,
     decode_outcome,
     decode_transaction,
@@ -248,7 +248,7 @@ def test_every_kind_of_message_is_whole_or_refused() -> None:
         raise AssertionError(kind)
 
 
-TRANSACTION = Transaction(
+TRANSACTION = LoggedTransaction(
     RequestId(b"o" * 16, 7),
     3,
     (Statement("INSERT INTO t VALUES (?, ?)", (1, "a"), 1, 2, b"12345678"), Statement("DELETE FROM t", None, 3, 4)),

@@ -19,7 +19,7 @@ from django.db.models.functions import Now
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.configuration import configure
-from django_raftsqlite.dbapi.locking.pace import Pace
+from django_raftsqlite.dbapi.locking.pace import JobPace
 from django_raftsqlite.node.api import Urgency
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import open_node
@@ -117,7 +117,7 @@ class Site:
             if phase == "wait":
                 watched(lambda: self.items.filter(pk=HELD).update(count=0))
             if phase == "pause":
-                with mock.patch.object(Pace, "is_due", True):
+                with mock.patch.object(JobPace, "is_due", True):
                     watched(lambda: self._add(0))
             self.connection.connection.transaction.yield_lock(Urgency.NOW)
             step("return", lambda: self._add(2))

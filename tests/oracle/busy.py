@@ -46,7 +46,7 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (read_committed, "JOB_WORK", 1),
         (lock_table, "INDEXED_KEYS", random.choice([1, 1000])),
         (lock_table, "REMEMBERED_KEYS", random.choice([1, 1000])),
-        (pace.Pace, "wants_lease", random.random() < 0.6),
+        (pace.JobPace, "wants_lease", random.random() < 0.6),
         (lock_manager, "DEADLOCK_SECONDS", 0.05),
     ]
     _patches.close()

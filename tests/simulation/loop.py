@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any
 
-from django_raftsqlite.raft.thread import Owner
+from django_raftsqlite.raft.thread import LoopOwner
 
 from .world import Died, World
 
@@ -121,7 +121,7 @@ class Loop:
 class LoopThread:
     """A substitute for :class:`django_raftsqlite.raft.thread.LoopThread` that runs as a simulated task."""
 
-    def __init__(self, world: World, name: str, owner: Owner) -> None:
+    def __init__(self, world: World, name: str, owner: LoopOwner) -> None:
         self._owner = owner
         self._world = world
         self._name = name

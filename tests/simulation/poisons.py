@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from django_raftsqlite.exceptions import OperationalError
-from django_raftsqlite.raft.storage.abort_records import AbortRecord, Step
+from django_raftsqlite.raft.storage.abort_records import AbortPhase, AbortRecord
 from django_raftsqlite.sqlite.entry import RequestId
 from django_raftsqlite.sqlite.replay.summary import requests_in
 
@@ -75,7 +75,7 @@ class Poisons:
             {
                 (abort_record.subject, abort_record.payload)
                 for abort_record in self._abort_records
-                if abort_record.step is Step.CARRIED
+                if abort_record.step is AbortPhase.CARRIED
             }
         )
 
@@ -178,7 +178,7 @@ class Poisons:
         self._abort_records.add(abort_record)
         simulation, chance = self._simulation, self._random
         self._world.note(f"motion {abort_record.index}: {abort_record.step.name} about {abort_record.subject}")
-        if abort_record.step is Step.PROPOSED and chance.random() < 0.5:
+        if abort_record.step is AbortPhase.PROPOSED and chance.random() < 0.5:
             self._relieve(chance.choice(simulation.there))
         if chance.random() < 0.5 and simulation.checks.spared is None:
             who = chance.choice([-1, chance.randrange(len(simulation.machines))])

@@ -39,7 +39,7 @@ from django_raftsqlite.raft.member.installation import Installation
 from django_raftsqlite.raft.member.reads import ReadIndex, ReadRounds
 from django_raftsqlite.raft.member.replica import Replica
 from django_raftsqlite.raft.members import Members
-from django_raftsqlite.raft.storage.abort_records import Step
+from django_raftsqlite.raft.storage.abort_records import AbortPhase
 from django_raftsqlite.raft.storage.flatfile import FlatFile
 from django_raftsqlite.raft.storage.log import RaftLog
 from django_raftsqlite.raft.storage.milestones import Milestones
@@ -559,7 +559,7 @@ def stuck_entries_passed_over() -> list[Patch]:
 
 def aborts_unpromised() -> list[Patch]:
     """Let the leader decide an abort from the members' reports, without waiting for promises."""
-    return [(Aborts, "_closing", lambda *_: Step.CARRIED)]
+    return [(Aborts, "_closing", lambda *_: AbortPhase.CARRIED)]
 
 
 def promises_after_power_failures() -> list[Patch]:

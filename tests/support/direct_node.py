@@ -38,13 +38,13 @@ from django_raftsqlite.sqlite.entry import (
     Fence,
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Result,
     SeenChanges,
     Statement,
     Status,
-    Transaction,
     encode_entry,
     with_seen,
 )
@@ -96,7 +96,7 @@ class DirectNode:
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
-        self.submitted: list[Transaction] = []
+        self.submitted: list[LoggedTransaction] = []
         self.before_close: list[Callable[[], object]] = []
         self.watcher = DirectWatcher()
         self.renewals = mock.Mock(add=lambda *_: None, forget=lambda _: None)  # no time passes for the lock manager
@@ -136,7 +136,9 @@ class DirectNode:
             raise LeaseTimeout("database is locked")
         try:
             return self.apply(
-                Transaction(self._request(), 1, (statement,), None, dict(pragmas), solo, definitions, (), fences),
+                LoggedTransaction(
+                    self._request(), 1, (statement,), None, dict(pragmas), solo, definitions, (), fences
+                ),
                 access=access,
             )
         finally:
@@ -153,7 +155,7 @@ class DirectNode:
         access: Access = ANY_TABLE,
     ) -> list[list[Answer]]:
         self._fail()
-        transaction = Transaction(
+        transaction = LoggedTransaction(
             self._request(), 1, tuple(statements), definitions=definitions, groups=groups, fences=fences
         )
         if not self._lease.acquire(timeout=timeout):
@@ -277,17 +279,20 @@ class DirectNode:
         if holder is not None:
             holder.revoke(Moved() if moved else LeaseLost("another transaction was committed first"))
         self.apply(
-            Transaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)), access=Access(())
+            LoggedTransaction(self._request(), 1, (Statement(sql, tuple(parameters) or None, 0, 0),)),
+            access=Access(()),
         )
 
     # ---- methods that DirectSession uses
 
-    def apply(self, transaction: Transaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE) -> Result:
+    def apply(
+        self, transaction: LoggedTransaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE
+    ) -> Result:
         """Apply a transaction and return the result. Raise the exceptions that the node's API specifies."""
         return result_of(self.outcome(transaction, seen, access))
 
     def outcome(
-        self, transaction: Transaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE
+        self, transaction: LoggedTransaction, seen: SeenChanges | None = None, access: Access = ANY_TABLE
     ) -> Outcome:
         self.submitted.append(transaction)
         solo = transaction.solo or not transaction.pragmas.get("foreign_keys", 1)
@@ -308,7 +313,9 @@ class DirectNode:
 
     def commit(self, base, pragmas, statements, seen, access=ANY_TABLE, **options) -> None:
         self._fail()
-        self.apply(Transaction(self._request(), 1, tuple(statements), base, dict(pragmas), **options), seen, access)
+        self.apply(
+            LoggedTransaction(self._request(), 1, tuple(statements), base, dict(pragmas), **options), seen, access
+        )
 
     def give_back(self) -> None:
         with self._applying:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgpack
 
-from django_raftsqlite.sqlite.entry import Transaction, statement_to_builtins, transaction_head
+from django_raftsqlite.sqlite.entry import LoggedTransaction, statement_to_builtins, transaction_head
 
 
-def encode_transaction(transaction: Transaction) -> bytes:
+def encode_transaction(transaction: LoggedTransaction) -> bytes:
     """Encode a whole transaction at once. The production code builds the same bytes incrementally."""
     fields = (
         *transaction_head(transaction),

@@ -34,7 +34,7 @@ class Slow(logging.Handler):
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> Iterator[Slow]:
-    delivery = logs.Delivery()
+    delivery = logs.LogQueue()
     monkeypatch.setattr(logs, "_delivery", delivery)
     handler = Slow()
     logger.addHandler(handler)

@@ -24,7 +24,7 @@ _COUNTED_PAUSE_SECONDS = 0.1  # A longer pause had a cause that will not recur, 
 _ESCALATED_FACTOR = 3  # A large statement takes about so many times as long if its rows are recorded.
 
 
-class Pace:
+class JobPace:
     """The times by which a busy transaction spends most of its time on new work, and still lets others pass.
 
     The thread that runs the transaction owns the object.

@@ -14,7 +14,7 @@ from math import inf
 from ...common.clock import monotonic
 from ...common.interruptions import raise_if_interruption
 from ...sqlite import service_tables
-from ...sqlite.determinism.connections import Connection, TimeLimit
+from ...sqlite.determinism.connections import SQLiteConnection, TimeLimit
 from ...sqlite.entry import Base, Result, Statement
 from ...sqlite.file.readers import ReaderPool
 from ...sqlite.replay.execution import run
@@ -52,7 +52,7 @@ class LocalReads:
         elif (table := target_table(sql)) not in self._written:
             self._written |= {table}
 
-    def is_unaffected(self, sql: str, reader: Connection, lineage: bytes | None) -> bool:
+    def is_unaffected(self, sql: str, reader: SQLiteConnection, lineage: bytes | None) -> bool:
         """Return whether the writes cannot affect a SELECT of the newest state, which must have this lineage."""
         if (select := self.candidate(sql)) is None:
             return False
@@ -83,7 +83,7 @@ class LocalReads:
             return None
         return result
 
-    def _suits(self, reader: Connection, select: _Select, base: Base) -> bool:
+    def _suits(self, reader: SQLiteConnection, select: _Select, base: Base) -> bool:
         if self._reached is None or self._reached[0] != base:
             found, _, definitions = read_place(reader)
             if found != base or (schema := self._schema(reader, definitions)) is None:
@@ -91,7 +91,7 @@ class LocalReads:
             self._reached = base, schema
         return self._is_out_of_reach(select, self._reached[1])
 
-    def _schema(self, reader: Connection, definitions: int) -> Schema | None:
+    def _schema(self, reader: SQLiteConnection, definitions: int) -> Schema | None:
         if reader.registry.extensions:  # whose functions may write anywhere
             return None
         if (schema := self._pool.schema.get(lambda: reader)).definitions == definitions:
@@ -104,7 +104,7 @@ class LocalReads:
             _words_of(schema.indirect)
         )
 
-    def _read_on(self, reader: Connection, statement: Statement, base: Base) -> Result | None:
+    def _read_on(self, reader: SQLiteConnection, statement: Statement, base: Base) -> Result | None:
         with TimeLimit(reader, LIMIT_SECONDS):
             result = run(reader, statement)
         # A base never recurs. The file had it before the SELECT, so if it still has, the SELECT's snapshot had it.

@@ -9,7 +9,7 @@ from typing import Any
 from django.db.backends.utils import strip_quotes
 
 from ...postgresql.inverted.catalog import is_stub
-from ...sqlite.sql.create_table import Clause, Column, clauses_of, columns_of, split
+from ...sqlite.sql.create_table import Clause, ColumnClauses, clauses_of, columns_of, split
 from ...sqlite.text import folded, quoted, tokens
 from ..declarations import without_stale
 from ..dropping import BY_DJANGO
@@ -150,9 +150,9 @@ class Comparison:
             numbering = f"UPDATE {table} SET {column.written} = _rowid_ + ({highest}) WHERE {column.written} IS NULL"
             self._differ(what, numbering if is_automatic else None, None)
 
-    def _add_column(self, name: str, wanted: Column) -> None:
+    def _add_column(self, name: str, wanted: ColumnClauses) -> None:
         first = wanted.having("COLUMN", "COLLATE", "CHECK", "REFERENCES")  # ADD COLUMN takes these in any table
-        self._columns[name] = column = Column(first)
+        self._columns[name] = column = ColumnClauses(first)
         statements: list[str | None] = [self._alter(f"ADD COLUMN {' '.join(each.sql for each in first)}")]
         if (value := self._value_for_old_rows(self._fields[name])) != "NULL":
             statements.append(f"UPDATE {quoted(self._name)} SET {wanted.written} = {value}")
@@ -171,7 +171,7 @@ class Comparison:
             return "NULL"  # the project's function might write
         return str(editor.prepare_default(editor.effective_default(field)))
 
-    def _compare_column(self, column: Column, wanted: Column) -> None:
+    def _compare_column(self, column: ColumnClauses, wanted: ColumnClauses) -> None:
         is_required = bool(wanted.having("NOT"))
         is_automatic = self._fields[folded(column.name)] is self._model._meta.auto_field
         is_exempt = is_automatic or _is_generated(column) or (column.having("PRIMARY") and self._refuses_null_key)
@@ -195,7 +195,7 @@ class Comparison:
             if "AUTOINCREMENT" in key.sql.upper():
                 _replace(column, [key], [key._replace(sql="PRIMARY KEY")])
 
-    def _may_convert(self, sentence: str, column: Column, wanted: Column) -> bool:
+    def _may_convert(self, sentence: str, column: ColumnClauses, wanted: ColumnClauses) -> bool:
         """Return whether a column may be converted. The SQL checks the values again, since it runs later."""
         kept = _SURVIVES.format(column.written, _affinity(wanted)) if _affinity(column) != _affinity(wanted) else "1"
         if _is_generated(wanted) and not _is_generated(column):
@@ -208,7 +208,7 @@ class Comparison:
             return True
         return False
 
-    def _set_null(self, column: Column, not_null: list[Clause]) -> str:
+    def _set_null(self, column: ColumnClauses, not_null: list[Clause]) -> str:
         _replace(column, column.having("NOT"), not_null)
         return self._alter(f"ALTER COLUMN {quoted(column.name)} {'SET' if not_null else 'DROP'} NOT NULL")
 
@@ -310,27 +310,27 @@ def _index_name(sql: str) -> str:
     return name.name
 
 
-def _replace(column: Column, old: list[Clause], new: list[Clause]) -> None:
+def _replace(column: ColumnClauses, old: list[Clause], new: list[Clause]) -> None:
     clauses = [*(each for each in column.clauses if each not in old), *new]
     column.clauses[:] = sorted(clauses, key=lambda each: each.kind != "COLUMN")
 
 
-def _affinity(column: Column) -> object:
+def _affinity(column: ColumnClauses) -> object:
     """Return how a column stores values: https://sqlite.org/datatype3.html. INTEGER and NUMERIC do so alike."""
     kinds = {"numeric": "int", "text": "char clob text", "blob": "blob", "real": "real floa doub"}
     declared = column.type or "blob"
     return next((kind for kind, parts in kinds.items() if any(each in declared for each in parts.split())), "numeric")
 
 
-def _collation(column: Column) -> object:
+def _collation(column: ColumnClauses) -> object:
     return words_of(column.collation or "binary")
 
 
-def _is_generated(column: Column) -> object:
+def _is_generated(column: ColumnClauses) -> object:
     return any(each.is_computed for each in column.clauses)
 
 
-def _default(column: Column) -> object:
+def _default(column: ColumnClauses) -> object:
     """Return a constant default, or None for no default. All expressions count as one, since their SQL varies."""
     for clause in column.having("DEFAULT"):
         words = [word for word in words_of(clause.sql)[1:] if word not in {"(", ")", "null"}] or ["null"]

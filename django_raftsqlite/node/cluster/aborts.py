@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.storage.abort_records import AbortRecord, Step
+from ...raft.storage.abort_records import AbortPhase, AbortRecord
 from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
@@ -258,7 +258,7 @@ class Aborts(Part):
 
     def _lead(self, view: RaftView) -> None:
         newest = {abort_record.subject: abort_record for abort_record in self._driver.abort_records}
-        proposals = [abort_record for abort_record in newest.values() if abort_record.step is Step.PROPOSED]
+        proposals = [abort_record for abort_record in newest.values() if abort_record.step is AbortPhase.PROPOSED]
         if (
             not proposals
             and self.blocked_entry is None
@@ -273,7 +273,7 @@ class Aborts(Part):
         if not proposals and all(abort_record.index <= view.commit_index for abort_record in newest.values()):
             abort = self._due(view, reports)
             if abort is not None:
-                self._driver.move(Step.PROPOSED, abort.entry, encode_abort(abort))
+                self._driver.move(AbortPhase.PROPOSED, abort.entry, encode_abort(abort))
 
     def _reports(self) -> dict[str, MemberReport]:
         """Return the latest reports of the reachable members, including this one, that are not suspect or failed."""
@@ -297,11 +297,13 @@ class Aborts(Part):
                 return Abort(entry, position, Cause(blocked.cause), blocked.reason, blocked.operator)
         return None
 
-    def _closing(self, proposal: AbortRecord, view: RaftView, reports: Mapping[str, MemberReport]) -> Step | None:
+    def _closing(
+        self, proposal: AbortRecord, view: RaftView, reports: Mapping[str, MemberReport]
+    ) -> AbortPhase | None:
         """Decide whether a proposed abort is carried or withdrawn. Return None to wait for more members' promises."""
         entry, abort = proposal.subject, decode_abort(proposal.payload)
         if abort is None or _members_that_applied(entry, reports):
-            return Step.WITHDRAWN
+            return AbortPhase.WITHDRAWN
         awaited = self._awaited(entry, reports, proposal.index)
         now = monotonic()
         if abort.operator:
@@ -309,17 +311,19 @@ class Aborts(Part):
                 member for member, each in _blocked_entries(reports).items() if each.promised == proposal.index
             }
             silent = reports.keys() - promised
-            decision = Step.CARRIED if view.members.quorum(promised) else Step.WITHDRAWN
+            decision = AbortPhase.CARRIED if view.members.quorum(promised) else AbortPhase.WITHDRAWN
             if not silent:
                 return decision
             # After the timeout, a member that is unable to promise counts as down.
-            late = decision if all(awaited.get(member) is Awaited.EARLIER for member in silent) else Step.WITHDRAWN
+            late = (
+                decision if all(awaited.get(member) is Awaited.EARLIER for member in silent) else AbortPhase.WITHDRAWN
+            )
         elif not awaited:
-            return Step.CARRIED
+            return AbortPhase.CARRIED
         elif {Awaited.ABSENT, Awaited.DOUBTFUL}.isdisjoint(awaited.values()):
-            silent, late = set(awaited), Step.WITHDRAWN
+            silent, late = set(awaited), AbortPhase.WITHDRAWN
         else:
-            return Step.WITHDRAWN
+            return AbortPhase.WITHDRAWN
         at_work = all((work := reports[member].get("applying")) and work.get("index") == entry for member in silent)
         if self._waits[0] != proposal.index or at_work:
             self._waits = proposal.index, now

@@ -36,7 +36,7 @@ from ..telemetry.clocks import DeadlineClock, LogTime
 from .health import Health
 from .leader_locks import LeaderLocks
 from .responsiveness import Responsiveness
-from .sequencer import LOCK_TICK, Lease, Refusal, Sequencer, Write
+from .sequencer import LOCK_TICK, Lease, QueuedItem, Refusal, Sequencer
 
 if TYPE_CHECKING:
     from .leader_client import LeaderClient
@@ -207,7 +207,7 @@ class Leader:
 
     def _have_archive(self, item: Item) -> None:
         if self.view.role == "leader" and self.view.established:
-            self.sequencer.submit(Write(b"begin archive", item, False, "", float("inf")))
+            self.sequencer.submit(QueuedItem(b"begin archive", item, False, "", float("inf")))
             self.dispatch()
 
     def tick_locks(self) -> None:
@@ -223,7 +223,7 @@ class Leader:
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([PARTS_IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_PARTS, payload)
-            self.sequencer.submit(Write(request, item, False, "", float("inf")))
+            self.sequencer.submit(QueuedItem(request, item, False, "", float("inf")))
             self.dispatch()
 
     def expire_origins(self) -> None:
@@ -234,7 +234,7 @@ class Leader:
         if self.view.role == "leader" and self.view.established:
             payload: bytes = msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS])
             item = Item(ItemKind.EXPIRE_ORIGINS, payload)
-            self.sequencer.submit(Write(b"expire", item, False, "", float("inf")))
+            self.sequencer.submit(QueuedItem(b"expire", item, False, "", float("inf")))
             self.dispatch()
 
     def use_protocol(self, protocol: int, confirm: Callable[[], bool]) -> None:
@@ -245,7 +245,7 @@ class Leader:
         self._confirm_protocol = confirm
         payload: bytes = msgpack.packb([protocol])
         item = Item(ItemKind.PROTOCOL, payload)
-        self.sequencer.submit(Write(b"protocol", item, False, "", float("inf")))
+        self.sequencer.submit(QueuedItem(b"protocol", item, False, "", float("inf")))
         self.dispatch()
 
     def long_commit(self) -> tuple[float, str] | None:
@@ -292,7 +292,7 @@ class Leader:
                     return  # leadership is lost: the next view shows that, and every node resends its requests
             self._follow_lease()
 
-    def _append(self, items: list[Item], batch: list[Write], *, solo: bool) -> bool:
+    def _append(self, items: list[Item], batch: list[QueuedItem], *, solo: bool) -> bool:
         self._time = max(self._time, self._log_time.now())
         wall = time.time_ns() // 1_000_000 if self._host.protocol_used >= CLOCK_SINCE else 0
         place = self._raft.propose(encode_entry(Entry(self._time, tuple(items), solo, wall)))
@@ -320,7 +320,7 @@ class Leader:
         if not self._leader_client.answer(lease.source, message):
             self.sequencer.release(lease.id)
 
-    def _may_enter(self, write: Write) -> bool:
+    def _may_enter(self, write: QueuedItem) -> bool:
         if write.item.kind is not ItemKind.PROTOCOL or self._confirm_protocol():
             return True
         self.sequencer.settled(write.request)
@@ -356,16 +356,16 @@ class Leader:
         kind = ItemKind(message["kind"])
         item = Item(kind, message["data"])
         if kind is ItemKind.CLOSE_ORIGIN:
-            self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, "", float("inf")))
+            self.sequencer.submit(QueuedItem(bytes([kind]) + item.payload, item, False, "", float("inf")))
             self._arrived = True
             return
         deadline = self._deadline_clock.now() + message["budget"]
         if kind in {ItemKind.OPEN_ORIGIN, ItemKind.VERIFY, ItemKind.CLAIM_BACKUP}:
-            self.sequencer.submit(Write(bytes([kind]) + item.payload, item, False, peer, deadline))
+            self.sequencer.submit(QueuedItem(bytes([kind]) + item.payload, item, False, peer, deadline))
             self._arrived = True
             return
         access = None if kind in {ItemKind.PART, ItemKind.LOCK} else Access.decode(message.get("access", ANY_TABLE))
-        write = Write(message["id"], item, message["solo"], peer, deadline, access)
+        write = QueuedItem(message["id"], item, message["solo"], peer, deadline, access)
         # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
         parts_left = message.get("parts_left", 0)  # 0.4.0 does not send the key

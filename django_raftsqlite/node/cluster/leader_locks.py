@@ -17,7 +17,7 @@ from ..messages.locks import LockCall, Reply
 from ..messages.members import FromLeader, Resent, RowsAnswer, RowsCall, RowsHint, RowsRenewal
 from ..rows.hints import HintFile, encode_hints
 from ..rows.lock_manager import LockManager
-from .sequencer import Sequencer, Write
+from .sequencer import QueuedItem, Sequencer
 
 _WANTED, _COUNTERS = b"row locks", b"id counters"
 _PLACEHOLDER = Item(ItemKind.LOCK_STATE, b"")
@@ -140,14 +140,14 @@ class LeaderLocks:
         manager, sequencer, holder = self.manager, self._sequencer, self._sequencer.holder
         manager.set_lease(holder.id if holder else None, is_open=not sequencer.lease_is_used, knows_all=may_grant)
         if manager.revoked or (holder is not None and manager.awaits_lease):
-            sequencer.submit(Write(_WANTED, _PLACEHOLDER, False, "", inf))
+            sequencer.submit(QueuedItem(_WANTED, _PLACEHOLDER, False, "", inf))
 
     def store_counters(self) -> None:
         """Queue the id counters ahead of the write lease, whose holder gets its ids from the database."""
         if self.manager.counters and (self._sequencer.holder is not None or self._sequencer.lease_is_next):
-            self._sequencer.commit(b"", Write(_COUNTERS, _PLACEHOLDER, False, "", inf), again=True)
+            self._sequencer.commit(b"", QueuedItem(_COUNTERS, _PLACEHOLDER, False, "", inf), again=True)
 
-    def judge(self, batch: Iterable[Write], index: int) -> list[Item]:
+    def judge(self, batch: Iterable[QueuedItem], index: int) -> list[Item]:
         """Return the items of the entry with this index. A refusal replaces each write that would pass a lock."""
         manager, items = self.manager, []
         before, manager.last_index = manager.last_index, index

@@ -32,7 +32,7 @@ The item is queued like a lock renewal, which does not force the holder of the w
 
 
 @dataclass(slots=True)
-class Write:
+class QueuedItem:
     """An item that is waiting to enter the log.
 
     ``request`` is the request id, which keeps a resent copy from being queued twice. ``source`` is the address of the
@@ -123,9 +123,9 @@ class Sequencer:
     """
 
     def __init__(self) -> None:
-        self._queue: deque[Write | Lease] = deque()
-        self._commits: deque[Write] = deque()
-        self._locks: deque[Write] = deque()
+        self._queue: deque[QueuedItem | Lease] = deque()
+        self._commits: deque[QueuedItem] = deque()
+        self._locks: deque[QueuedItem] = deque()
         self.known: dict[bytes, int] = {}  # the sizes of the requests that are queued or in flight
         self._behind: list[Lease] = []  # deferred claims, whose nodes are behind the log
         self._arrivals = 0
@@ -134,7 +134,7 @@ class Sequencer:
     def __len__(self) -> int:
         return len(self._queue) + len(self._commits) + len(self._locks) + len(self._behind)
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: QueuedItem) -> None:
         """Queue an autocommit write, unless the same request is already queued or in flight."""
         if write.request not in self.known:
             self.known[write.request] = len(write.item.payload)
@@ -144,7 +144,7 @@ class Sequencer:
             else:
                 self._queue.append(write)
 
-    def commit(self, lease: bytes, write: Write, *, again: bool = False) -> Refusal | None:
+    def commit(self, lease: bytes, write: QueuedItem, *, again: bool = False) -> Refusal | None:
         """Queue a transaction's COMMIT ahead of the other writes, or return a refusal.
 
         The COMMIT is refused here only if another node holds the lease, since the transaction's base is then outdated
@@ -244,7 +244,7 @@ class Sequencer:
 
     def count_writes(self) -> int:
         """Return the number of queued direct writes."""
-        return sum(isinstance(each, Write) and bool(each.source) for each in self._queue)
+        return sum(isinstance(each, QueuedItem) and bool(each.source) for each in self._queue)
 
     def waiting(self) -> Iterator[Lease]:
         """Return the queued claims, in order."""
@@ -287,21 +287,21 @@ class Sequencer:
             return lease
         return None
 
-    def next_batch(self, *, commits_alone: bool = False) -> tuple[list[Write], bool]:
+    def next_batch(self, *, commits_alone: bool = False) -> tuple[list[QueuedItem], bool]:
         """Remove the writes for the next log entry from the queue, and return (writes, solo).
 
         ``solo`` is true for a single write that cannot share a SQLite transaction, and so needs its own entry. The
         list is empty if no write may enter the log. With ``commits_alone``, only COMMITs are taken, together with any
         lock requests that precede a COMMIT.
         """
-        source: deque[Write] | deque[Write | Lease]
-        batch: list[Write] = []
+        source: deque[QueuedItem] | deque[QueuedItem | Lease]
+        batch: list[QueuedItem] = []
         size = 0
         held = commits_alone or self.holder is not None
         for source in (self._locks, self._commits, self._queue):
             if held and (source is self._queue or (source is self._locks and not self._commits)):
                 continue
-            while source and isinstance(source[0], Write):
+            while source and isinstance(source[0], QueuedItem):
                 write = source[0]
                 if write.solo and batch:
                     return batch, False
@@ -322,7 +322,7 @@ class Sequencer:
         late = [
             waiting
             for waiting in (*self._locks, *self._queue)
-            if isinstance(waiting, Write) and waiting.deadline <= now
+            if isinstance(waiting, QueuedItem) and waiting.deadline <= now
         ]
         for write in late:
             (self._locks if write.item.kind is ItemKind.LOCK else self._queue).remove(write)
@@ -384,7 +384,7 @@ class Sequencer:
         )
         return Refusal(lease.source, lease.id, "locked", f"database is locked (NOWAIT): {who}")
 
-    def _locked(self, write: Write, blocked: str | None) -> Refusal:
+    def _locked(self, write: QueuedItem, blocked: str | None) -> Refusal:
         if self.holder is None or blocked is not None:
             text = blocked or "the leader is still committing and applying earlier writes"
             return Refusal(write.source, write.request, "slow", text)

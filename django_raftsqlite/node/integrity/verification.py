@@ -13,7 +13,7 @@ import apsw
 
 from ...common.clock import monotonic
 from ...raft.driver import RaftDriver
-from ...sqlite.determinism.connections import Connection
+from ...sqlite.determinism.connections import SQLiteConnection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
 from ..interfaces import Host, Part, Tick
@@ -47,7 +47,7 @@ class Verification(Part):
         self._machine = machine
         self._address = address
         self._worker = Worker(f"raftsqlite-verify {name}", driver)
-        self._pinned: set[Connection] = set()
+        self._pinned: set[SQLiteConnection] = set()
         self._newest = b""
         self._reported: tuple[bytes, frozenset[str]] | None = None
         self.latest: dict[str, Any] | None = None

@@ -15,7 +15,7 @@ from ...common.interruptions import InternalTimeoutError
 from ...common.protocols import ARCHIVE_SINCE, ENCRYPTED_ARCHIVE_SINCE, LEAVE_ARCHIVE_SINCE
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...raft.storage.abort_records import Step
+from ...raft.storage.abort_records import AbortPhase
 from ...sqlite.tables import Archive
 from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
@@ -423,7 +423,7 @@ class Archiver(Part):
             return entries
         last = entries[-1][0]
         for abort_record in self._driver.abort_records:
-            if abort_record.step is Step.CARRIED and abort_record.subject <= last < abort_record.index:
+            if abort_record.step is AbortPhase.CARRIED and abort_record.subject <= last < abort_record.index:
                 last = abort_record.index
         if last > applied:
             return ()

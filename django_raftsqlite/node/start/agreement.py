@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ...common import files
-from ...raft.net.handshake import Difference, Hello
+from ...raft.net.handshake import Hello, Mismatch
 from ...raft.net.history import FACT as HISTORY
 from ...sqlite.determinism.capabilities import LOCAL_TIME
 from ...sqlite.determinism.stemmer import STEMMER
@@ -66,7 +66,7 @@ class Agreement(Part):
         except OSError as error:
             logger.warning("%s could not be written: %s", self._path, error)
 
-    def compare(self, here: Hello, there: Hello) -> Iterable[Difference]:
+    def compare(self, here: Hello, there: Hello) -> Iterable[Mismatch]:
         """Return all differences between this node's handshake facts (``here``) and a peer's (``there``).
 
         Also record which C library functions the peer computes differently.
@@ -95,7 +95,7 @@ def _computes(side: Hello) -> dict[str, str]:
     return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
 
 
-def differences(here: Hello, there: Hello) -> Iterator[Difference]:
+def differences(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the differences between two members' handshake facts. Each text gives the remedy, then the reason.
 
     Fatal differences, which keep the members from connecting, come first. A different SQLite is fatal, since it may
@@ -124,7 +124,7 @@ def differences(here: Hello, there: Hello) -> Iterator[Difference]:
     yield from sorted(all_differences, key=lambda each: (not each.fatal, each is not others.get("sqlite")))
 
 
-def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Difference]]:
+def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Mismatch]]:
     covered = {
         *_OF_BUILDS,
         "mathematics",
@@ -144,7 +144,7 @@ def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Difference]]:
             why = "; it must be the same on both nodes, or their rows could differ" if fatal else ""
             text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
             advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
-            yield name, Difference(advice + text, fatal=fatal)
+            yield name, Mismatch(advice + text, fatal=fatal)
 
 
 def cluster_name_fact(name: str) -> dict[str, str]:
@@ -152,7 +152,7 @@ def cluster_name_fact(name: str) -> dict[str, str]:
     return {_CLUSTER_NAME: name} if name else {}
 
 
-def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield a fatal difference if the two nodes are configured with different cluster names.
 
     The name keeps a node with copied settings out of the original cluster. An existing member may lack the name,
@@ -162,20 +162,20 @@ def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Difference]:
     nameless = there if ours else here
     if ours != theirs and ((ours and theirs) or nameless.fresh):
         names = " and ".join(f"{_on(side, side.facts.get(_CLUSTER_NAME, ''))}" for side in (there, here))
-        yield Difference(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
+        yield Mismatch(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
 
 
-def _of_builds(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_builds(here: Hello, there: Hello) -> Iterator[Mismatch]:
     for name, what in _OF_BUILDS.items():
         if name not in here.facts or name not in there.facts:
             continue
         ours, theirs = here.facts[name].split(), there.facts[name].split()
         only_there, only_here = _only(theirs, ours), _only(ours, theirs)
         if only_there or only_here:
-            yield Difference(f"{what}, {_on(there, only_there)}, {_on(here, only_here)}", fatal=True)
+            yield Mismatch(f"{what}, {_on(there, only_there)}, {_on(here, only_here)}", fatal=True)
 
 
-def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_extensions(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the differences in SQLite extensions. Order counts, since a later one may override an earlier one."""
     for name in (EXTENSIONS, READ_EXTENSIONS):
         ours, theirs = here.facts.get(name, "").split(), there.facts.get(name, "").split()
@@ -184,7 +184,7 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Difference]:
                 " ".join([word for word in words if word not in others] if set(words) != set(others) else words)
                 for words, others in ((ours, theirs), (theirs, ours))
             )
-            yield Difference(
+            yield Mismatch(
                 f'load the same version with the same setup in OPTIONS["functions"] on both: {name} differ, '
                 f"{_on(there, only_there)}, {_on(here, only_here)}",
                 fatal=name == EXTENSIONS,
@@ -202,7 +202,7 @@ def _only(words: list[str], others: list[str]) -> str:
     return " ".join([*found[:_SHOWN], *more])
 
 
-def _of_mathematics(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_mathematics(here: Hello, there: Hello) -> Iterator[Mismatch]:
     ours, theirs = (dict(_pairs(side.facts.get("mathematics", ""))) for side in (here, there))
     differing = {name for name in ours.keys() & theirs.keys() if ours[name] != theirs[name]}
     if not differing:
@@ -213,12 +213,12 @@ def _of_mathematics(here: Hello, there: Hello) -> Iterator[Difference]:
     what = f"{names}{more}, with different last digits on {there.source:.80} than on {here.source:.80}"
     same = "the same base image, on the same type of processor"
     if used:
-        yield Difference(f"run both on {same}: the cluster uses {what}", fatal=True)
+        yield Mismatch(f"run both on {same}: the cluster uses {what}", fatal=True)
     else:
-        yield Difference(f"run both on {same}, before a write uses {what}")
+        yield Mismatch(f"run both on {same}, before a write uses {what}")
 
 
-def _of_local_time(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_local_time(here: Hello, there: Hello) -> Iterator[Mismatch]:
     ours, theirs = here.facts.get("local time"), there.facts.get("local time")
     if ours is None or theirs is None or ours == theirs:
         return
@@ -226,20 +226,20 @@ def _of_local_time(here: Hello, there: Hello) -> Iterator[Difference]:
     what = f"'localtime', which is {_on(there, zones[0])}, {_on(here, zones[1])}"
     same = "install the same time zone data" if zones[0] == zones[1] else "set the same TIME_ZONE, or TZ,"
     if LOCAL_TIME in _used(here, there):
-        yield Difference(f"{same} on both: the cluster uses {what}", fatal=True)
+        yield Mismatch(f"{same} on both: the cluster uses {what}", fatal=True)
     else:
-        yield Difference(f"{same} on both, before a write uses {what}")
+        yield Mismatch(f"{same} on both, before a write uses {what}")
 
 
-def _of_stemmers(here: Hello, there: Hello) -> Iterator[Difference]:
+def _of_stemmers(here: Hello, there: Hello) -> Iterator[Mismatch]:
     ours, theirs = here.facts.get(STEMMER), there.facts.get(STEMMER)
     if ours is None or theirs is None or ours == theirs:
         return
     same, what = "install the same snowballstemmer on both", f"{_on(there, theirs)}, {_on(here, ours)}"
     if STEMMER in _used(here, there):
-        yield Difference(f"{same}: the cluster stores its stems, and it is {what}", fatal=True)
+        yield Mismatch(f"{same}: the cluster stores its stems, and it is {what}", fatal=True)
     else:
-        yield Difference(f"{same}, before a write uses full-text search: it is {what}")
+        yield Mismatch(f"{same}, before a write uses full-text search: it is {what}")
 
 
 def _used(here: Hello, there: Hello) -> set[str]:

@@ -14,7 +14,7 @@ from ...common.interruptions import raise_if_interruption
 from ...common.unhooked import UnhookedConnection
 from ...sqlite.determinism.functions import register
 from ...sqlite.service_tables import COMPANION, PREFIX
-from ...sqlite.sql.create_table import Column, clauses_of, columns_of, definitions, split
+from ...sqlite.sql.create_table import ColumnClauses, clauses_of, columns_of, definitions, split
 from ...sqlite.sql.table_keys import index_terms
 from ...sqlite.text import folded, has_keyword, quoted, tokens, without_comments
 from .. import functions
@@ -128,7 +128,7 @@ class _Table:
         return bool(row) and _gives_text(value, row)
 
 
-def _is_plain_text(column: Column) -> bool:
+def _is_plain_text(column: ColumnClauses) -> bool:
     is_json = any("JSON_VALID" in each.sql for each in column.clauses)
     return column.type.partition(" ")[0] in {"varchar", "text"} and not column.collation and not is_json
 

@@ -17,7 +17,7 @@ from pysyncobj.config import FAIL_REASON
 from .. import clock
 from ..config import RaftConfig
 from ..members import Member, Members
-from ..storage.abort_records import Step, commit_index_for_follower, decode_abort_record, encode_abort_record
+from ..storage.abort_records import AbortPhase, commit_index_for_follower, decode_abort_record, encode_abort_record
 from ..storage.log import CONFIGURATION, MAX_ENTRY, LogFault, RaftLog, StateMismatch
 from .holders import Holders
 from .outbox import Outbox
@@ -43,7 +43,7 @@ def payload_of(command: bytes) -> bytes:
     """
     if command[:1] == REGULAR:
         return command[1:]
-    return decode_abort_record(0, command).payload if command[0] == Step.CARRIED else b""
+    return decode_abort_record(0, command).payload if command[0] == AbortPhase.CARRIED else b""
 
 
 APPLY_PER_TICK = 2048
@@ -427,7 +427,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
             return None
         return self._append(CONFIGURATION + members.encode())
 
-    def append_abort_record(self, step: Step, subject: int, payload: bytes) -> None:
+    def append_abort_record(self, step: AbortPhase, subject: int, payload: bytes) -> None:
         """Append a record, which proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.

@@ -16,7 +16,7 @@ from ..engine.filter import ADMISSION, ANSWERS, REQUESTS, Filter, Message, Proto
 from ..engine.outbox import Outbox
 from ..engine.peers import Peers
 from ..members import Members
-from ..storage.abort_records import Step
+from ..storage.abort_records import AbortPhase
 from ..storage.log import MAX_ENTRY, RaftLog
 from .admission import Admission
 from .bootstrapping import Bootstrapping
@@ -523,7 +523,7 @@ class Replica:
             raise ValueError(f"an entry has 1 to {MAX_ENTRY} bytes, not {len(payload)}")
         return self._raft.append(payload)
 
-    def move(self, step: Step, subject: int, payload: bytes) -> None:
+    def move(self, step: AbortPhase, subject: int, payload: bytes) -> None:
         """Append an abort record, an entry that changes how the earlier entry ``subject`` is applied. Leader only."""
         self._raft.append_abort_record(step, subject, payload)
 

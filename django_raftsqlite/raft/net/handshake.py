@@ -158,7 +158,7 @@ class Facts(Mapping[str, str]):
         return len({**self._lasting, **self._computed})
 
 
-class Difference(NamedTuple):
+class Mismatch(NamedTuple):
     """A description of a difference between two members. If ``fatal``, the members must not work together."""
 
     text: str
@@ -201,7 +201,7 @@ class Identity:
     member: bytes = bytes(ID_BYTES)
     fresh: bool = False
     second_secret: str | None = field(default=None, repr=False)
-    compare: Callable[[Hello, Hello], Iterable[Difference]] = lambda _here, _there: ()
+    compare: Callable[[Hello, Hello], Iterable[Mismatch]] = lambda _here, _there: ()
     excluded_at: Callable[[str], int] = lambda _address: 0
 
     def __post_init__(self) -> None:

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 
-class Step(IntEnum):
+class AbortPhase(IntEnum):
     """The kind of a record, stored as the entry's first byte. A PROPOSED abort is later CARRIED or WITHDRAWN."""
 
     PROPOSED = 0x11
@@ -18,7 +18,7 @@ class Step(IntEnum):
     WITHDRAWN = 0x13
 
 
-STEPS = frozenset(bytes([step]) for step in Step)
+STEPS = frozenset(bytes([step]) for step in AbortPhase)
 _PAYLOAD_AT = 9
 
 
@@ -29,7 +29,7 @@ class AbortRecord(NamedTuple):
     """
 
     index: int  # type: ignore[assignment]
-    step: Step
+    step: AbortPhase
     subject: int
     payload: bytes
 
@@ -47,14 +47,16 @@ class Verdict(NamedTuple):
     carried: tuple[AbortRecord, ...]
 
 
-def encode_abort_record(step: Step, subject: int, payload: bytes) -> bytes:
+def encode_abort_record(step: AbortPhase, subject: int, payload: bytes) -> bytes:
     """Return the bytes that the log stores for an abort record about the entry at index ``subject``."""
     return bytes([step]) + subject.to_bytes(_PAYLOAD_AT - 1, "big") + payload
 
 
 def decode_abort_record(index: int, command: bytes) -> AbortRecord:
     """Decode the log entry at ``index`` as an abort record. The first byte of ``command`` must be one of STEPS."""
-    return AbortRecord(index, Step(command[0]), int.from_bytes(command[1:_PAYLOAD_AT], "big"), command[_PAYLOAD_AT:])
+    return AbortRecord(
+        index, AbortPhase(command[0]), int.from_bytes(command[1:_PAYLOAD_AT], "big"), command[_PAYLOAD_AT:]
+    )
 
 
 def verdicts(abort_records: Iterable[AbortRecord], committed: int) -> dict[int, Verdict]:
@@ -67,11 +69,11 @@ def verdicts(abort_records: Iterable[AbortRecord], committed: int) -> dict[int, 
         carried = by_subject[abort_record.subject].carried if abort_record.subject in by_subject else ()
         if abort_record.index > committed:
             by_subject[abort_record.subject] = Verdict(True, 0, carried)
-        elif abort_record.step is Step.PROPOSED:
+        elif abort_record.step is AbortPhase.PROPOSED:
             by_subject[abort_record.subject] = Verdict(True, abort_record.index, carried)
         else:
             by_subject[abort_record.subject] = Verdict(
-                False, 0, (*carried, abort_record) if abort_record.step is Step.CARRIED else carried
+                False, 0, (*carried, abort_record) if abort_record.step is AbortPhase.CARRIED else carried
             )
     return {subject: verdict for subject, verdict in by_subject.items() if verdict.held or verdict.carried}
 

@@ -23,7 +23,7 @@ from ...common.priority import PRIORITY
 from ...common.unhooked import UnhookedConnection
 from ..members import Members
 from . import flatfile
-from .abort_records import STEPS, AbortRecord, Step, decode_abort_record
+from .abort_records import STEPS, AbortPhase, AbortRecord, decode_abort_record
 from .milestones import Milestones
 
 Entry = tuple[bytes, int, int]
@@ -273,7 +273,7 @@ class RaftLog(Journal):  # type: ignore[misc]
 
     def _read_abort_records(self) -> None:
         if self.had_abort_records:
-            steps = bytes([min(Step)]), bytes([max(Step)])
+            steps = bytes([min(AbortPhase)]), bytes([max(AbortPhase)])
             rows = self._execute(
                 "SELECT idx FROM entry WHERE substr(command, 1, 1) BETWEEN ? AND ? ORDER BY idx", steps
             )

@@ -60,7 +60,7 @@ _open_files: weakref.WeakValueDictionary[tuple[int, int], OpenFiles] = weakref.W
 os.register_at_fork(after_in_child=_open_files.clear)
 
 
-class Connection(UnhookedConnection):
+class SQLiteConnection(UnhookedConnection):
     """An APSW connection with this package's per-connection state.
 
     - ``registry`` lists the registered functions, and ``counters`` controls `total_changes()` and related functions.
@@ -124,7 +124,7 @@ IN_WAL_MODE = b"\2\2"
 _shared_classifications: dict[tuple[Registrar, ...], dict[str, Any]] = {}
 
 
-def open_reader(path: Path, registrars: Iterable[Registrar]) -> Connection:
+def open_reader(path: Path, registrars: Iterable[Registrar]) -> SQLiteConnection:
     """Return a connection that can never write to the file.
 
     Raises apsw.CantOpenError if there is no file yet.
@@ -132,12 +132,14 @@ def open_reader(path: Path, registrars: Iterable[Registrar]) -> Connection:
     return _set_up(open_for_inspection(path), registrars)
 
 
-def open_private(path: Path, registrars: Iterable[Registrar], isolate: Callable[[Connection], None]) -> Connection:
+def open_private(
+    path: Path, registrars: Iterable[Registrar], isolate: Callable[[SQLiteConnection], None]
+) -> SQLiteConnection:
     """Open a writable connection, which ``isolate`` makes unable to change the file before it first reads."""
     return _set_up(_open(path, apsw.SQLITE_OPEN_READWRITE, prepare=isolate), registrars)
 
 
-def open_for_inspection(path: Path) -> Connection:
+def open_for_inspection(path: Path) -> SQLiteConnection:
     """Open a read-only connection without registered functions, for inspecting a file. Raises apsw.Error."""
     connection = _open(path, apsw.SQLITE_OPEN_READONLY)
     # The last connection to close a WAL database runs a checkpoint, which a read-only connection cannot do.
@@ -145,7 +147,7 @@ def open_for_inspection(path: Path) -> Connection:
     return connection
 
 
-def open_without_wal(path: Path) -> Connection:
+def open_without_wal(path: Path) -> SQLiteConnection:
     """Open a read-only connection that ignores the WAL and has no registered functions. Raises apsw.Error.
 
     The file must not be written while the connection is open.
@@ -162,7 +164,7 @@ def open_writer(
     *,
     applies: bool = False,
     page_size: int = PAGE_SIZE,
-) -> Connection:
+) -> SQLiteConnection:
     """Open a writable connection in WAL mode. A missing file is created with exactly ``mode`` and ``page_size``.
 
     Without ``durable``, nothing is fsynced. Pass ``applies`` only for the apply connection.
@@ -196,7 +198,7 @@ def open_writer(
     return _set_up(connection, registrars, applies=applies)
 
 
-def keep_wal(connection: Connection, *, keep: bool) -> None:
+def keep_wal(connection: SQLiteConnection, *, keep: bool) -> None:
     """Set whether the WAL file is kept when the last connection closes.
 
     Unlinking the WAL would leave readers attached to a deleted file.
@@ -206,12 +208,14 @@ def keep_wal(connection: Connection, *, keep: bool) -> None:
 
 
 def _open(
-    path: Path, flags: int, uri: str | None = None, prepare: Callable[[Connection], None] = lambda _: None
-) -> Connection:
+    path: Path, flags: int, uri: str | None = None, prepare: Callable[[SQLiteConnection], None] = lambda _: None
+) -> SQLiteConnection:
     forking.check()
     forking.remember(path)
     with forking.opening:
-        connection = Connection(uri or str(path), flags=flags, vfs=vfs.NAME, statementcachesize=_STATEMENT_CACHE)
+        connection = SQLiteConnection(
+            uri or str(path), flags=flags, vfs=vfs.NAME, statementcachesize=_STATEMENT_CACHE
+        )
         try:
             prepare(connection)
             connection.set_busy_timeout(BUSY_TIMEOUT_MS)
@@ -223,7 +227,9 @@ def _open(
         return connection
 
 
-def _set_up(connection: Connection, registrars: Iterable[Registrar], *, applies: bool = False) -> Connection:
+def _set_up(
+    connection: SQLiteConnection, registrars: Iterable[Registrar], *, applies: bool = False
+) -> SQLiteConnection:
     try:
         registrars = tuple(registrars)
         # Defensive mode refuses SQL that can damage the file: writable_schema, shadow tables, sqlite_dbpage.

@@ -12,7 +12,7 @@ from typing import Any, Final
 import apsw
 
 from .. import service_tables
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..entry import (
     AccessSet,
     Candidates,
@@ -59,7 +59,7 @@ def skipping(select: Statement, locked: Collection[tuple[str, Row]], spare: int)
 
 
 def with_new_ids(
-    connection: Connection, keys_of: KeysOf, execute: Callable[[Statement], Result], statement: Statement
+    connection: SQLiteConnection, keys_of: KeysOf, execute: Callable[[Statement], Result], statement: Statement
 ) -> Result:
     """Execute a statement, and note in the result which ids it has used up."""
     table = keys_of(target_table(statement.sql)) if traits(statement.sql).insert else None
@@ -81,7 +81,13 @@ class Locking:
     """
 
     def __init__(
-        self, connection: Connection, recorder: Recorder, keys_of: KeysOf, *, takes_locks: bool, is_view: bool = False
+        self,
+        connection: SQLiteConnection,
+        recorder: Recorder,
+        keys_of: KeysOf,
+        *,
+        takes_locks: bool,
+        is_view: bool = False,
     ) -> None:
         self._connection = connection
         self._recorder = recorder

@@ -11,7 +11,7 @@ import apsw
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
 from ...common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
-from ..determinism.connections import Connection, open_writer
+from ..determinism.connections import SQLiteConnection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
 from ..entry import Base, Result, SeenChanges, Statement
@@ -55,7 +55,7 @@ class SpeculativeConnection:
 
     def open(self) -> None:
         """Connect to the database file, which may have been replaced. Call :meth:`close` first. Raises apsw.Error."""
-        self._connection: Connection = open_writer(self._path, self._registrars, durable=self._durable)
+        self._connection: SQLiteConnection = open_writer(self._path, self._registrars, durable=self._durable)
         self._connection.set_busy_timeout(_BEGIN_TIMEOUT_MS)
         self._connection.set_commit_hook(lambda: True)
         self._pragmas = StatePragmas(self._connection)

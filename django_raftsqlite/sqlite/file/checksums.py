@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from ...common.file_locks import LockableFile
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from .wal import read_frames
 
 SAMPLE_BYTES = 16 * 1024 * 1024
@@ -62,7 +62,7 @@ class PageChecksums:
     is a version that was committed. Once a page's last frame is written back, only that version is right.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = connection
         self._page_size: int = connection.pragma("page_size")
         self._limit = SAMPLE_BYTES // self._page_size

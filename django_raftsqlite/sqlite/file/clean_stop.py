@@ -10,7 +10,7 @@ from typing import NamedTuple
 import apsw
 
 from .. import forking
-from ..determinism.connections import IN_WAL_MODE, Connection, keep_wal, open_for_inspection, open_without_wal
+from ..determinism.connections import IN_WAL_MODE, SQLiteConnection, keep_wal, open_for_inspection, open_without_wal
 from ..determinism.functions import Registrar, register
 from ..tables import load_state
 
@@ -50,7 +50,7 @@ class FileIdentity(NamedTuple):
         return self.applied >= earlier.applied and all(then <= since for then, since in zip(before, now, strict=True))
 
 
-def merge_wal(connection: Connection) -> FileIdentity | None:
+def merge_wal(connection: SQLiteConnection) -> FileIdentity | None:
     """Checkpoint the whole WAL, remove the -wal file, leave WAL mode, and return the file's identity.
 
     Return None, and keep the -wal file, if another connection has the database open. Raises apsw.Error.
@@ -93,7 +93,7 @@ def is_intact_without_wal(path: Path, registrars: tuple[Registrar, ...]) -> bool
     return False
 
 
-def known_by(connection: Connection) -> FileIdentity:
+def known_by(connection: SQLiteConnection) -> FileIdentity:
     """Identify the connection's database, whose WAL must be empty or fully checkpointed. Raises apsw.Error."""
     # Read through SQLite's own descriptor, because closing another descriptor would drop this process's locks.
     _, header = connection.read("main", 0, 0, HEADER_BYTES)

@@ -13,7 +13,7 @@ import msgpack
 
 from ...common.clock import monotonic
 from ...common.shortages import is_shortage
-from ..determinism.connections import Connection, open_reader
+from ..determinism.connections import SQLiteConnection, open_reader
 from ..determinism.functions import Registrar
 from ..entry import decode_outcome, new_packer, pack
 from ..tables import load_state
@@ -42,7 +42,7 @@ class Content(NamedTuple):
     problem: str | None
 
 
-def pin(path: Path, registrars: Iterable[Registrar]) -> Connection:
+def pin(path: Path, registrars: Iterable[Registrar]) -> SQLiteConnection:
     """Open a reader that keeps seeing the present state despite later commits. Raises apsw.Error."""
     connection = open_reader(path, registrars)
     try:
@@ -54,7 +54,7 @@ def pin(path: Path, registrars: Iterable[Registrar]) -> Connection:
     return connection
 
 
-def hash_content(connection: Connection, check_cancelled: Callable[[], object]) -> Content:
+def hash_content(connection: SQLiteConnection, check_cancelled: Callable[[], object]) -> Content:
     """Hash the schema and all rows of all tables, as the connection's transaction sees the database.
 
     The hash resembles https://sqlite.org/dbhash.html, but includes rowids, the package's tables and SQLite's tables.
@@ -72,7 +72,7 @@ def hash_content(connection: Connection, check_cancelled: Callable[[], object]) 
 
 
 class _Hashing:
-    def __init__(self, connection: Connection, check_cancelled: Callable[[], object]) -> None:
+    def __init__(self, connection: SQLiteConnection, check_cancelled: Callable[[], object]) -> None:
         self._connection = connection
         self._check_cancelled = check_cancelled
         self._digest = hashlib.blake2b(digest_size=32)

@@ -16,7 +16,7 @@ import apsw
 from ...common import files
 from ...common.clock import monotonic
 from .. import forking
-from ..determinism.connections import Connection, open_reader
+from ..determinism.connections import SQLiteConnection, open_reader
 from ..tables import load_state
 
 BYTES_AT_ONCE = 2 * 1024 * 1024
@@ -100,7 +100,7 @@ def _copy(
     reader: apsw.Connection, target: Path, descriptor: int, page_size: int, check_cancelled: Callable[[], object]
 ) -> None:
     with forking.opening:
-        writer = Connection(str(target), flags=apsw.SQLITE_OPEN_READWRITE)
+        writer = SQLiteConnection(str(target), flags=apsw.SQLITE_OPEN_READWRITE)
     try:
         # No journal is needed, because a copy that a crash leaves incomplete is discarded.
         writer.pragma("journal_mode", "off")
@@ -170,11 +170,11 @@ def put_in_place(copy: Path, path: Path, mode: int, check_cancelled: Callable[[]
     return put
 
 
-def open_copy(path: Path) -> Connection:
+def open_copy(path: Path) -> SQLiteConnection:
     """Open a read-only connection to a copy, which must not change while open. Raises apsw.Error."""
     # Without "immutable", SQLite would create a -wal file, since the copied header specifies WAL mode.
     with forking.opening:
-        return Connection(
+        return SQLiteConnection(
             f"file:{urllib.parse.quote(str(path))}?immutable=1",
             flags=apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI,
         )

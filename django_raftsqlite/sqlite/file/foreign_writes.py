@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ...common.file_locks import LockableFile
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..errors import ForeignWrite
 from .checksums import Expected, PageChecksums, read_pages
 
@@ -22,7 +22,7 @@ class Watch:
     ``wal_bytes`` is the size of the -wal file at the latest check. The watch belongs to the connection's thread.
     """
 
-    def __init__(self, connection: Connection, on_match: Callable[[], object]) -> None:
+    def __init__(self, connection: SQLiteConnection, on_match: Callable[[], object]) -> None:
         self._connection = connection
         self._on_match = on_match
         self._paths = [connection.filename + suffix for suffix in ("", "-wal", "-shm")]

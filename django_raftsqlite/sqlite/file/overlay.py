@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 import apsw
 
-from ..determinism.connections import Connection, open_for_inspection
+from ..determinism.connections import SQLiteConnection, open_for_inspection
 from ..determinism.functions import Registrar, register
 
 _NAME = "raftsqlite-overlay"
@@ -52,7 +52,7 @@ def _frames(index: BinaryIO) -> dict[int, int]:
 class _Snapshot:
     """The pages of one state of the database, presented as a file that has no WAL."""
 
-    def __init__(self, reader: Connection, index: BinaryIO) -> None:
+    def __init__(self, reader: SQLiteConnection, index: BinaryIO) -> None:
         self._reader = reader
         self._frames = _frames(index)
         self.page_size: int = reader.pragma("page_size")
@@ -119,7 +119,7 @@ class _VFS(apsw.VFS):
 
 
 @contextmanager
-def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[Connection]:
+def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[SQLiteConnection]:
     """Yield a connection that sees the present state of the file, and whose writes no other connection ever sees.
 
     Raises apsw.Error and OSError.
@@ -130,7 +130,7 @@ def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[Connec
         index = files.enter_context(Path(f"{reader.filename}-shm").open("rb", buffering=0))  # outlives the reader
         vfs = _VFS(_Snapshot(reader, index))
         files.callback(vfs.unregister)
-        with closing(Connection("overlay", vfs=_NAME)) as connection:
+        with closing(SQLiteConnection("overlay", vfs=_NAME)) as connection:
             connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
             connection.pragma("synchronous", "off")
             register(connection, registrars)

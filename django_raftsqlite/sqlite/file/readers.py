@@ -11,7 +11,7 @@ from typing import Protocol
 
 import apsw
 
-from ..determinism.connections import Connection, Snapshot, open_reader
+from ..determinism.connections import Snapshot, SQLiteConnection, open_reader
 from ..determinism.functions import Registrar
 from ..free_space import use_best_temporary_folder
 from ..sql.direct_writes import KnownSchema
@@ -57,15 +57,15 @@ class ReaderPool:
         self._path = path
         self._registrars = tuple(registrars)
         self._maximum_idle = maximum_idle
-        self._idle: deque[Connection] = deque()
+        self._idle: deque[SQLiteConnection] = deque()
         self._lock = threading.Lock()
         self._closed = False
         # The registry has a separate, reentrant lock: garbage collection may release readers while the lock is held.
         self._registry = threading.RLock()
-        self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._opened: weakref.WeakSet[SQLiteConnection] = weakref.WeakSet()
         self._borrowers: weakref.WeakSet[Borrower] = weakref.WeakSet()
 
-    def acquire(self) -> Connection:
+    def acquire(self) -> SQLiteConnection:
         """Return a connection that is not in a transaction.
 
         Raises apsw.CantOpenError if the file is missing, and any exception of ``permit``.
@@ -81,7 +81,7 @@ class ReaderPool:
             connection.close(True)
         return self._open(generation)
 
-    def _open(self, generation: int) -> Connection:
+    def _open(self, generation: int) -> SQLiteConnection:
         connection = open_reader(self._path, self._registrars)
         connection.generation = generation
         if not self._opened:  # the choice is per process, and this one may not host the node
@@ -122,9 +122,9 @@ class ReaderPool:
 
     def release(self, connection: apsw.Connection, *, reuse: bool = True) -> None:
         """Return a connection to the pool. Close it if ``reuse`` is false or it has temporary or attached tables."""
-        if isinstance(connection, Connection):
+        if isinstance(connection, SQLiteConnection):
             connection.snapshot = None
-        if reuse and isinstance(connection, Connection) and not connection.private:
+        if reuse and isinstance(connection, SQLiteConnection) and not connection.private:
             try:
                 if connection.in_transaction:
                     connection.execute("ROLLBACK")

@@ -13,7 +13,7 @@ from struct import Struct
 import apsw
 
 from ...common import files
-from ..determinism.connections import BUSY_TIMEOUT_MS, Connection
+from ..determinism.connections import BUSY_TIMEOUT_MS, SQLiteConnection
 from ..errors import Damaged, LostWrite
 
 logger = logging.getLogger("django_raftsqlite.sqlite")
@@ -58,7 +58,7 @@ def sync(path: Path) -> None:
     files.sync(path.parent)
 
 
-def truncate(connection: Connection, frames: int) -> None:
+def truncate(connection: SQLiteConnection, frames: int) -> None:
     """Truncate the WAL to ``frames`` frames. The connection must hold SQLite's write lock. Raises OSError."""
     size = _HEADER_BYTES + frames * (_FRAME_BYTES + connection.pragma("page_size"))
     descriptor = os.open(connection.filename_wal, os.O_RDWR | os.O_CLOEXEC)
@@ -116,7 +116,12 @@ class WriteAheadLog:
     """
 
     def __init__(
-        self, connection: Connection, *, durable: bool, written: Callable[[], object], on_commit: Callable[[], object]
+        self,
+        connection: SQLiteConnection,
+        *,
+        durable: bool,
+        written: Callable[[], object],
+        on_commit: Callable[[], object],
     ) -> None:
         self._connection = connection
         self._database = connection.filename

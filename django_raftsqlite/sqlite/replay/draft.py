@@ -8,7 +8,7 @@ import apsw
 import msgpack
 
 from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
-from ..entry import Item, ItemKind, Outcome, RequestId, RowClaimChange, Status, Transaction, encode_outcome
+from ..entry import Item, ItemKind, LoggedTransaction, Outcome, RequestId, RowClaimChange, Status, encode_outcome
 from ..errors import MalformedEntry
 from ..tables import Archive, State
 from .digest import new_digest
@@ -67,7 +67,9 @@ class Draft:
         ledger.heard_of(part.request, part.low_water, state.version, state.time)
         return Outcome(Status.DONE)
 
-    def abort(self, operation: Transaction | Parted | Part | Restore | RefusedRequest, outcome: Outcome) -> Outcome:
+    def abort(
+        self, operation: LoggedTransaction | Parted | Part | Restore | RefusedRequest, outcome: Outcome
+    ) -> Outcome:
         """Record ``outcome`` for an aborted request instead of executing the request, and return ``outcome``.
 
         Aborting one part of a large transaction aborts the whole transaction.

@@ -11,7 +11,7 @@ from itertools import islice
 import apsw
 
 from ..determinism import clock
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..determinism.vfs import raise_dropped
 from ..entry import Column, Parameters, Result, Row, Statement, new_packer
 from ..errors import MISSING, MISSING_COLLATION, StatementError, replayed_error
@@ -58,7 +58,7 @@ def hashing(query: Statement, limit: int) -> Statement:
     return query._replace(expect=_HASHING + str(limit).encode())
 
 
-def run(connection: Connection, statement: Statement) -> Result:
+def run(connection: SQLiteConnection, statement: Statement) -> Result:
     """Run one statement to completion, and return the result with all rows.
 
     SQL's time and random functions use the time and seed stored in the statement, so all nodes get the same values.
@@ -107,7 +107,7 @@ def run(connection: Connection, statement: Statement) -> Result:
     return Result(columns, rows, changes, connection.counters.inserted() if kind.insert and changes else None)
 
 
-def describe(connection: Connection, sql: str, parameters: Parameters) -> Description:
+def describe(connection: SQLiteConnection, sql: str, parameters: Parameters) -> Description:
     """Return the column names and declared types of a query that has just run, without running the query again."""
     described: list[Description] = []
     cursor = connection.cursor()

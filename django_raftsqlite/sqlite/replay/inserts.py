@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..entry import SQLiteValue
 from ..service_tables import CHANGES
 from ..text import MAX_CACHED_LENGTH, quoted
@@ -40,7 +40,7 @@ class Inserts:
     a statement can be handled here depends only on the SQL and the schema.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = connection
         self._targets: dict[str, Target | None] = {}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import apsw
 
 from ..entry import Outcome, RequestId, decode_outcome
-from ..tables import Origin, load_outcome
+from ..tables import OriginRecord, load_outcome
 
 
 class Ledger:
@@ -18,14 +18,14 @@ class Ledger:
     ``connection`` is normally the apply connection. A restore substitutes a connection to the new file.
     """
 
-    def __init__(self, connection: apsw.Connection, committed: dict[bytes, Origin]) -> None:
+    def __init__(self, connection: apsw.Connection, committed: dict[bytes, OriginRecord]) -> None:
         self.connection = connection
         self._committed = committed
-        self._changed: dict[bytes, Origin | None] = {}
+        self._changed: dict[bytes, OriginRecord | None] = {}
         self._reopened: set[bytes] = set()
         self._outcomes: dict[RequestId, bytes] = {}
 
-    def origin(self, origin: bytes) -> Origin | None:
+    def origin(self, origin: bytes) -> OriginRecord | None:
         """Return the record of a writing process, or None if it is not registered. Do not change the record."""
         if origin in self._changed:
             return self._changed[origin]
@@ -44,7 +44,7 @@ class Ledger:
     def open(self, origin: bytes, version: int, time: int) -> None:
         """Register a writing process, so that its requests are accepted. A registered process is left unchanged."""
         if self.origin(origin) is None:
-            self._changed[origin] = Origin(0, version, time)
+            self._changed[origin] = OriginRecord(0, version, time)
             self._reopened.add(origin)
 
     def close(self, origin: bytes) -> None:
@@ -110,7 +110,7 @@ class Ledger:
         if wanted:
             executemany("INSERT OR REPLACE INTO _raftsqlite_outcome VALUES (?, ?, ?)", wanted)
 
-    def merged(self) -> dict[bytes, Origin]:
+    def merged(self) -> dict[bytes, OriginRecord]:
         """Merge the entry's changes into the committed records of writing processes, and return those records by id.
 
         Call this method after :meth:`save` and COMMIT. The ledger must not be used afterwards.
@@ -122,9 +122,9 @@ class Ledger:
                 self._committed[name] = origin
         return self._committed
 
-    def _mutable(self, name: bytes) -> Origin:
+    def _mutable(self, name: bytes) -> OriginRecord:
         origin = self._changed.get(name)
         if origin is None:
             known = self._committed[name]
-            origin = self._changed[name] = Origin(known.low_water, known.version, known.time, known.highest)
+            origin = self._changed[name] = OriginRecord(known.low_water, known.version, known.time, known.highest)
         return origin

@@ -14,7 +14,7 @@ import apsw
 from ...common.protocols import CLOCK_SINCE, NEWEST
 from .. import free_space
 from ..determinism.capabilities import c_functions_of_schema
-from ..determinism.connections import PAGE_SIZE, Connection, TimeLimit
+from ..determinism.connections import PAGE_SIZE, SQLiteConnection, TimeLimit
 from ..determinism.functions import Registrar
 from ..entry import (
     SINCE,
@@ -22,11 +22,11 @@ from ..entry import (
     Entry,
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     SeenChanges,
     Status,
-    Transaction,
     decode_entry,
     decode_transaction,
     encode_outcome,
@@ -165,7 +165,7 @@ class StateMachine:
         self._runner.reset_caches()
         self.file.watch.reset()
 
-    def pin(self) -> Connection:
+    def pin(self) -> SQLiteConnection:
         """Open a read-only connection that keeps seeing the current content while later entries are applied."""
         return pin(self.file.path, self.file.registrars)
 
@@ -507,7 +507,7 @@ class StateMachine:
         """Apply an entry within the SQLite transaction of the current batch."""
         items, draft = self._decode(entry), self._batch
         for _, _, operation in items:
-            if not isinstance(operation, Transaction) or not self._runner.may_share(operation):
+            if not isinstance(operation, LoggedTransaction) or not self._runner.may_share(operation):
                 raise NotBatchable
             if operation.row_claim or (self._brief and not self._runner.is_brief(operation)):
                 raise NotBatchable
@@ -547,7 +547,7 @@ class StateMachine:
                     self._begin(Work(position, operation.request), again=bool(forced))
                     outcome = draft.keep_part(operation)
                 else:
-                    untried = isinstance(operation, Transaction) and operation.is_direct
+                    untried = isinstance(operation, LoggedTransaction) and operation.is_direct
                     self._begin(Work(position, operation.request, untried), again=bool(forced))
                     suspected = position in forced and forced[position] is None
                     outcome = self._decide(
@@ -582,7 +582,7 @@ class StateMachine:
 
     def _solo(
         self, index: int, term: int, entry: Entry, operation: _Request | None, forced: dict[int, Decision | None]
-    ) -> Transaction | Outcome | None:
+    ) -> LoggedTransaction | Outcome | None:
         """Do the work that must precede BEGIN, for an entry whose only request needs its own SQLite transaction.
 
         A restore or VACUUM runs here, because neither can run within a transaction. A successful restore completes
@@ -641,7 +641,7 @@ class StateMachine:
         parts = PartTable(self._connection, self._parted)
         return Draft(state, ledger, parts, entry.solo, self._archive, locks, self.holders)
 
-    def _alone(self, draft: Draft, operation: _Request | None) -> Transaction | None:
+    def _alone(self, draft: Draft, operation: _Request | None) -> LoggedTransaction | None:
         """Return the transaction that ``operation`` stands for, reassembling a large one from its stored parts.
 
         Return None if parts are missing, or if ``operation`` is not a transaction.
@@ -651,7 +651,7 @@ class StateMachine:
                 return draft.parts.transaction(operation)
             except Incomplete:
                 return None  # _decide() gives this request the outcome INCOMPLETE
-        return operation if isinstance(operation, Transaction) else None
+        return operation if isinstance(operation, LoggedTransaction) else None
 
     def _settled(self, draft: Draft, request: RequestId) -> Outcome | None:
         """Return the stored outcome of a request that has already run, or None if the request is new.
@@ -670,7 +670,7 @@ class StateMachine:
     def _decide(
         self,
         draft: Draft,
-        operation: Transaction | Parted | Restore,
+        operation: LoggedTransaction | Parted | Restore,
         seen: SeenChanges | None,
         forced: Decision | None,
         position: int,
@@ -679,10 +679,10 @@ class StateMachine:
     ) -> Outcome:
         request, state = operation.request, draft.state
         draft.ledger.heard_of(request, operation.low_water, state.version, state.time)
-        parted = not isinstance(operation, Transaction)
+        parted = not isinstance(operation, LoggedTransaction)
         try:
             transaction = draft.parts.transaction(operation) if isinstance(operation, Parted) else operation
-            if isinstance(operation, Parted) and isinstance(transaction, Transaction) and transaction.is_direct:
+            if isinstance(operation, Parted) and isinstance(transaction, LoggedTransaction) and transaction.is_direct:
                 self.work = Work(position, request, budgeted=True)
             if isinstance(transaction, Restore):
                 decision = forced or Decision(Outcome(Status.ERROR, code=apsw.SQLITE_MISUSE, message=NOT_ALONE))
@@ -713,7 +713,7 @@ class StateMachine:
         draft.ledger.keep(request, kept, state.version)
         return decision.outcome
 
-    def _refusal(self, draft: Draft, transaction: Transaction) -> Outcome | None:
+    def _refusal(self, draft: Draft, transaction: LoggedTransaction) -> Outcome | None:
         """Return the outcome of a transaction that must not run, or None."""
         for lost in filter(None, map(draft.locks.broken, transaction.fences)):
             return Outcome(Status.FENCED, message=lost)
@@ -736,7 +736,7 @@ _DECIDED = Outcome(
     message="no node could apply it, and an operator decided that it failed (raft recover)",
 )
 
-_Abortable = Transaction | Parted | Part | Restore
+_Abortable = LoggedTransaction | Parted | Part | Restore
 _Request = _Abortable | LoggedLockRequest | RefusedRequest
 _Decoded = tuple[Item, SeenChanges | None, _Request | None]
 

@@ -20,9 +20,9 @@ import msgpack
 
 from ..entry import (
     ItemKind,
+    LoggedTransaction,
     RequestId,
     Statement,
-    Transaction,
     make_statement,
     make_transaction,
     new_packer,
@@ -94,7 +94,7 @@ class Encoded:
         return Parted(request, low_water, self.size, len(self.pieces), self.sha256)
 
 
-def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PART_BYTES) -> Encoded:
+def encode_pieces(transaction: LoggedTransaction, *, limit: int, part_bytes: int = PART_BYTES) -> Encoded:
     """Encode a transaction in pieces of ``part_bytes``, of which the last may be smaller.
 
     Raises TransactionTooLarge above ``limit`` bytes, and any exception of :func:`~..entry.pack`.
@@ -129,7 +129,7 @@ def encode_pieces(transaction: Transaction, *, limit: int, part_bytes: int = PAR
     return Encoded(pieces, size, digest.digest())
 
 
-def _chunks(transaction: Transaction, packer: msgpack.Packer) -> Iterator[bytes]:
+def _chunks(transaction: LoggedTransaction, packer: msgpack.Packer) -> Iterator[bytes]:
     head = transaction_head(transaction)
     # An empty array encodes as one byte, which is replaced by the header of the array of statements.
     yield packer.pack((*head, ()))[:-1] + packer.pack_array_header(len(transaction.statements))
@@ -250,11 +250,11 @@ class PartTable:
         )
         self.held[request] = time
 
-    def transaction(self, parted: Parted) -> Transaction:
+    def transaction(self, parted: Parted) -> LoggedTransaction:
         """Reassemble a transaction from the stored parts. Raises Incomplete."""
         statements = StoredStatements(lambda: self._pieces_again(parted), parted.size)
         verified = self._verified(parted)
-        transaction: Transaction | MalformedEntry
+        transaction: LoggedTransaction | MalformedEntry
         try:
             statements.validate(verified)
             transaction = make_transaction(statements.head, statements)

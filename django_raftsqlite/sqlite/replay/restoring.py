@@ -25,7 +25,7 @@ import msgpack
 from ...common import files
 from ...common.protocols import KEPT_COUNTERS_SINCE
 from .. import forking
-from ..determinism.connections import BUSY_TIMEOUT_MS, Connection
+from ..determinism.connections import BUSY_TIMEOUT_MS, SQLiteConnection
 from ..determinism.functions import Registrar, register
 from ..entry import ItemKind, RequestId
 from ..errors import MalformedEntry
@@ -223,7 +223,7 @@ def _raise_counters(connection: apsw.Connection, counters: Mapping[str, int]) ->
             connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (name, last))
 
 
-def _check_content(connection: Connection, source: Path) -> None:
+def _check_content(connection: SQLiteConnection, source: Path) -> None:
     rows: Any = connection.execute("PRAGMA integrity_check(10)").fetchall()
     if rows != [("ok",)]:
         raise UnfitFile(f"{source} is damaged: {'; '.join(str(row[0]) for row in rows)}")
@@ -313,7 +313,7 @@ def last_load(connection: apsw.Connection) -> int:
 
 
 @contextmanager
-def _opened_to_read(source: Path) -> Iterator[Connection]:
+def _opened_to_read(source: Path) -> Iterator[SQLiteConnection]:
     with _opened(uri_of(source), apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI) as reader:
         try:
             reader.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
@@ -330,10 +330,10 @@ class _opened:
 
     def __init__(self, path: Path | str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> None:
         with forking.opening:
-            self._connection = Connection(str(path), flags=flags)
+            self._connection = SQLiteConnection(str(path), flags=flags)
             self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
 
-    def __enter__(self) -> Connection:
+    def __enter__(self) -> SQLiteConnection:
         return self._connection
 
     def __exit__(self, *_: object) -> None:

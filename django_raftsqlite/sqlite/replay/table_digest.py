@@ -13,7 +13,7 @@ from typing import Any
 
 import apsw
 
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..determinism.names import function, has_action, scan
 from ..entry import SEEN_BYTES, ChangeFormat, SeenChanges, pack
 from ..tables import PREFIX
@@ -27,7 +27,7 @@ _VALUE = "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) ELSE {0} END"  # t
 class ReachedTables:
     """The tables and functions that a dry run's writes may reach, judging by their SQL. Belongs to one dry run."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = connection
         self._unscanned: set[str] = set()
         self._words: set[str] = set()

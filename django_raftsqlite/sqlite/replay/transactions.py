@@ -11,11 +11,12 @@ import apsw
 
 from ...common.protocols import BOUNDED_SINCE, COUNTS_SINCE, ORPHANS_SINCE, REPEATED_SINCE, TRIED_SINCE
 from ..determinism.capabilities import c_functions_of_statement
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..entry import (
     SEEN_BYTES,
     Answer,
     ChangeFormat,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Result,
@@ -23,7 +24,6 @@ from ..entry import (
     Statement,
     Statements,
     Status,
-    Transaction,
     result_digest,
 )
 from ..errors import Damaged, NodeFault, StatementError
@@ -102,7 +102,7 @@ class TransactionRunner:
     library, such as `sin`, from every INSERT, UPDATE and DELETE.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = connection
         self._recorder = Recorder(connection)
         self._cache = WriterCache(connection)
@@ -123,21 +123,21 @@ class TransactionRunner:
         self._connection.execute("BEGIN IMMEDIATE")
         self._changed_schema = False
 
-    def may_share(self, transaction: Transaction) -> bool:
+    def may_share(self, transaction: LoggedTransaction) -> bool:
         """Return whether the transaction may be applied in one SQLite transaction with other log entries.
 
         DDL may not. Nor may anything while the database has shadow tables, which a virtual table may write at COMMIT.
         """
         return not self._recorder.shadow and DDL.isdisjoint(verbs(transaction.statements))
 
-    def is_brief(self, transaction: Transaction) -> bool:
+    def is_brief(self, transaction: LoggedTransaction) -> bool:
         """Return whether the transaction is quick enough for a thread that must not block.
 
         Only a direct write that inserts one row qualifies, because it runs none of the application's code.
         """
         return transaction.definitions is not None and self._target(transaction) is not None
 
-    def _target(self, transaction: Transaction) -> Target | None:
+    def _target(self, transaction: LoggedTransaction) -> Target | None:
         statements = transaction.statements
         if (
             not isinstance(statements, tuple)
@@ -172,7 +172,7 @@ class TransactionRunner:
     def close(self) -> None:
         self._recorder.stop()
 
-    def vacuum(self, transaction: Transaction) -> Decision:
+    def vacuum(self, transaction: LoggedTransaction) -> Decision:
         """Run a transaction that consists of a VACUUM, outside of any SQLite transaction."""
         if len(transaction.statements) != 1:
             return _failed(StatementError(apsw.SQLITE_ERROR, "cannot VACUUM from within a transaction"))
@@ -192,7 +192,7 @@ class TransactionRunner:
     def run(
         self,
         position: int,
-        transaction: Transaction,
+        transaction: LoggedTransaction,
         *,
         seen: SeenChanges | None,
         solo: bool,
@@ -251,7 +251,11 @@ class TransactionRunner:
         return decision
 
     def _digested(
-        self, run: Callable[[], Decision], transaction: Transaction, done: frozenset[str], seen: SeenChanges | None
+        self,
+        run: Callable[[], Decision],
+        transaction: LoggedTransaction,
+        done: frozenset[str],
+        seen: SeenChanges | None,
     ) -> Decision:
         """Run a transaction, and return the result with a hash or count of the changes, by which nodes are compared.
 
@@ -297,7 +301,7 @@ class TransactionRunner:
         finally:
             self._recorder.stop()
 
-    def _one_row(self, run: Callable[[], Decision], transaction: Transaction) -> Decision | None:
+    def _one_row(self, run: Callable[[], Decision], transaction: LoggedTransaction) -> Decision | None:
         """Run an INSERT of one row, and hash the new row without SQLite's session extension, which is slower.
 
         The hash is the same as that of :meth:`_bounded`. Return None, with nothing changed, for any other transaction
@@ -360,7 +364,7 @@ class TransactionRunner:
             return self._count()
         return digest.digest()
 
-    def _run_in_savepoint(self, position: int, transaction: Transaction, suspected: bool) -> Decision:
+    def _run_in_savepoint(self, position: int, transaction: LoggedTransaction, suspected: bool) -> Decision:
         connection = self._connection
         answer: Result | None = None
         rowcounts: list[int] = []
@@ -398,7 +402,7 @@ class TransactionRunner:
             self._recorder.check_size()
         return self._conclude(transaction, answer, rowcounts)
 
-    def _conclude(self, transaction: Transaction, answer: Result | None, rowcounts: list[int]) -> Decision:
+    def _conclude(self, transaction: LoggedTransaction, answer: Result | None, rowcounts: list[int]) -> Decision:
         """Check what all statements of a transaction have left."""
         connection = self._connection
         # Unlike COMMIT, the RELEASE of a nested savepoint does not check deferred foreign keys.
@@ -414,7 +418,7 @@ class TransactionRunner:
             )
         return Decision(Outcome(Status.DONE, answer), rowcounts, changed=True)
 
-    def _run_groups(self, position: int, transaction: Transaction, suspected: bool) -> Decision:
+    def _run_groups(self, position: int, transaction: LoggedTransaction, suspected: bool) -> Decision:
         connection, statements = self._connection, iter(transaction.statements)
         groups, rowcounts = [], []
         for size in transaction.groups:

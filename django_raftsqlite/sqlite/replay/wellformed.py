@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ..entry import Item, ItemKind, RequestId, Transaction, decode_transaction, without_seen
+from ..entry import Item, ItemKind, LoggedTransaction, RequestId, decode_transaction, without_seen
 from ..errors import MalformedEntry
 from ..sql.pragmas import STATE
 from .locks import decode_lock_request
@@ -85,7 +85,7 @@ def _check_request(request: RequestId) -> None:
     _check_numbers((request.sequence,))
 
 
-def _check_transaction(transaction: Transaction) -> None:
+def _check_transaction(transaction: LoggedTransaction) -> None:
     _check_numbers((transaction.low_water,))
     base, pragmas = transaction.base, transaction.pragmas
     if base is not None:
@@ -113,7 +113,7 @@ def _check_transaction(transaction: Transaction) -> None:
         _check_parameters(parameters)
 
 
-def _check_locks(transaction: Transaction) -> None:
+def _check_locks(transaction: LoggedTransaction) -> None:
     for fence in transaction.fences:
         if type(fence.name) is not str:
             raise ValueError("a lock's name must be text")

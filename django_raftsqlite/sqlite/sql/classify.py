@@ -19,7 +19,7 @@ import apsw
 from ...common.unhooked import UnhookedConnection
 from ...exceptions import NotSupportedError, ProgrammingError
 from .. import forking
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..determinism.functions import COUNTING
 from ..tables import PREFIX
 from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
@@ -112,7 +112,7 @@ def classify(connection: apsw.Connection, sql: str) -> Classified:
 
 def _classify_uncached(connection: apsw.Connection, sql: str) -> Classified:
     classified = _classify(connection, sql)
-    if isinstance(connection, Connection):
+    if isinstance(connection, SQLiteConnection):
         if classified.private:
             connection.private = True
             connection.classified = {}

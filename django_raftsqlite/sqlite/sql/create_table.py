@@ -43,7 +43,7 @@ class Clause(NamedTuple):
         return next((folded(name.name) for word, name in pairs if word.text.upper() == "REFERENCES"), None)
 
 
-class Column(NamedTuple):
+class ColumnClauses(NamedTuple):
     """The clauses of a column, of which the first has its name and type."""
 
     clauses: list[Clause]
@@ -129,6 +129,8 @@ def written_columns(clauses: Sequence[Clause]) -> list[str]:
     return [str(clause.column) for clause in clauses if clause.kind == "COLUMN" and clause.column not in computed]
 
 
-def columns_of(clauses: Sequence[Clause]) -> dict[str, Column]:
+def columns_of(clauses: Sequence[Clause]) -> dict[str, ColumnClauses]:
     """Return the columns by their names in lower case."""
-    return {name: Column([*own]) for name, own in groupby(clauses, lambda each: each.column) if name is not None}
+    return {
+        name: ColumnClauses([*own]) for name, own in groupby(clauses, lambda each: each.column) if name is not None
+    }

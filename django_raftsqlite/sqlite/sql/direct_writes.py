@@ -20,7 +20,7 @@ import apsw
 
 from ...common.protocols import DEFINITIONS_SINCE
 from ..determinism.capabilities import DEFINITIONS_KEPT, c_functions_of_statement
-from ..determinism.connections import Connection
+from ..determinism.connections import SQLiteConnection
 from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
@@ -150,7 +150,7 @@ class KnownSchema:
         self._schema: Schema | None = None
         self._references = _References()
 
-    def get(self, reader: Callable[[], Connection]) -> Schema:
+    def get(self, reader: Callable[[], SQLiteConnection]) -> Schema:
         """Return the cached schema, or read the schema if necessary.
 
         The cache may be stale. That is safe, because each direct write carries the count of schema changes, which is
@@ -173,7 +173,7 @@ class _References:
     def __init__(self) -> None:
         self._known: dict[tuple[str, ...], list[Any]] = {}
 
-    def get(self, connection: Connection, stored: list[Any], cookie: int) -> list[Any]:
+    def get(self, connection: SQLiteConnection, stored: list[Any], cookie: int) -> list[Any]:
         """Return the foreign keys of all tables, querying only the tables whose definitions have changed.
 
         ``stored`` holds the schema's rows, and ``cookie`` is the `schema_version` at which they were read.
@@ -193,12 +193,12 @@ class _References:
         return [reference for references in found.values() for reference in references]
 
 
-def _cookie(connection: Connection) -> int:
+def _cookie(connection: SQLiteConnection) -> int:
     cookie: Any = connection.pragma("schema_version")
     return int(cookie)
 
 
-def _read(connection: Connection, known: _References) -> Schema:
+def _read(connection: SQLiteConnection, known: _References) -> Schema:
     # Read the numbers first. An old number with a new schema is detected later, but the reverse is not.
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
     definitions = load_definitions(connection) if counted else None

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.dbapi.locking import pace, write_set
-from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.transaction import Phase
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
@@ -159,7 +159,7 @@ def test_a_job_that_cannot_be_sure_to_return_keeps_the_write_lock_and_the_warnin
     assert f"could not let them pass because {why}" in caplog.text
 
 
-@pytest.mark.parametrize(("saves", "state"), [(1, State.EMPTY), (100, State.HAS_WRITE_LOCK)])
+@pytest.mark.parametrize(("saves", "state"), [(1, Phase.EMPTY), (100, Phase.HAS_WRITE_LOCK)])
 def test_after_a_write_with_triggers_only_a_short_transaction_yields_when_it_idles(site, saves, state):
     job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
     job.transaction.yield_lock(Urgency.IF_SAFE)

@@ -13,7 +13,7 @@ import pytest
 from django_raftsqlite import dbapi, metrics
 from django_raftsqlite.dbapi import transaction
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.dbapi.transaction import State
+from django_raftsqlite.dbapi.transaction import Phase
 from django_raftsqlite.dbapi.waiting import deadline
 from django_raftsqlite.exceptions import (
     IntegrityError,
@@ -278,7 +278,7 @@ def test_a_transaction_passes_through_the_states_that_are_drawn(site):
     assert isinstance(waiter.exception(), TransactionConflict)  # the row that it had read has changed
     states.append(opened.state)
     connection.rollback()
-    assert [*states, opened.state] == list(State)
+    assert [*states, opened.state] == list(Phase)
 
 
 def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):

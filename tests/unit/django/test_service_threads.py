@@ -17,7 +17,7 @@ from django_raftsqlite import notices
 from django_raftsqlite.channels import GroupLayer
 from django_raftsqlite.channels.inbox import Inbox
 from django_raftsqlite.common.clock import monotonic
-from django_raftsqlite.common.logs import Delivery
+from django_raftsqlite.common.logs import LogQueue
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.gateway.relay import Relay
 from django_raftsqlite.http import addresses
@@ -109,7 +109,7 @@ def test_a_web_server_tries_again_to_open_its_node(monkeypatch):
 
 
 def test_a_log_record_without_a_thread_is_delivered_with_the_next_one():
-    delivery, record = Delivery(), logging.makeLogRecord({})
+    delivery, record = LogQueue(), logging.makeLogRecord({})
     with closing(BufferingHandler(10)) as handler:
         with without_threads():
             delivery.put(handler, record)

@@ -11,7 +11,7 @@ import pytest
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.start.agreement import Agreement, cluster_name_fact, differences
 from django_raftsqlite.node.start.facts import handshake_facts
-from django_raftsqlite.raft.net.handshake import Difference, Facts, Hello
+from django_raftsqlite.raft.net.handshake import Facts, Hello, Mismatch
 
 FIRST_RELEASE = ("sqlite", "sqlite source", "architecture", "python", "django", "tz", "tzdata", "functions")
 """What 0.1.0 tells."""
@@ -23,7 +23,7 @@ def hello(address: str, facts: dict[str, str]) -> Hello:
     return Hello(b"group", address, "", b"", (1, 1), "0.1.0", facts, b"", fresh=False)
 
 
-def compared(there: dict[str, str], here: dict[str, str] = HERE) -> list[Difference]:
+def compared(there: dict[str, str], here: dict[str, str] = HERE) -> list[Mismatch]:
     """What A finds of B; B must come to the same verdict of A."""
     a, b = hello("a:1", here), hello("b:1", there)
     found = list(differences(a, b))
@@ -44,7 +44,7 @@ def test_only_what_both_tell_is_compared() -> None:
 
 def test_another_sqlite_is_refused_and_another_python_is_told() -> None:
     assert compared({**HERE, "python": "3.1"}) == [
-        Difference(f"python differs: '3.1' on b:1, {HERE['python']!r} on a:1"),
+        Mismatch(f"python differs: '3.1' on b:1, {HERE['python']!r} on a:1"),
     ]
     first, second = compared({**HERE, "architecture": "abacus", "python": "3.1", "sqlite": "3.1"})[:2]
     assert first.fatal and second.fatal
@@ -77,7 +77,7 @@ def test_a_named_group_refuses_other_names_and_new_nodes_without_one(
 def test_a_sqlite_that_was_built_otherwise_is_refused_with_the_options_that_differ() -> None:
     there = HERE["sqlite build"].replace("ENABLE_STAT4 ", "").replace("INDEX_SCAN=1", "INDEX_SCAN=0")
     (found,) = compared({**HERE, "sqlite build": there})
-    assert found == Difference(
+    assert found == Mismatch(
         "install the same wheel of apsw on both: SQLite is built differently, "
         "'COVERING_INDEX_SCAN=0' on b:1, 'COVERING_INDEX_SCAN=1 ENABLE_STAT4' on a:1",
         fatal=True,
@@ -95,7 +95,7 @@ def test_another_limit_is_refused_and_one_that_is_unknown_to_the_other_is_not() 
 def test_members_whose_functions_set_up_connections_otherwise_are_refused() -> None:
     there = HERE["sqlite settings"].replace("case_sensitive_like=0", "case_sensitive_like=1")
     assert compared({**HERE, "sqlite settings": there}) == [
-        Difference(
+        Mismatch(
             'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ, '
             "'case_sensitive_like=1' on b:1, 'case_sensitive_like=0' on a:1",
             fatal=True,
@@ -122,7 +122,7 @@ def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -
     here = dict(HERE)
     (here if whose == "here" else there)["uses"] = "log10 sin"
     (found,) = compared(there, here)
-    assert found == Difference(
+    assert found == Mismatch(
         "run both on the same base image, on the same type of processor: the cluster uses sin(), "
         "with different last digits on b:1 than on a:1",
         fatal=True,
@@ -132,9 +132,9 @@ def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -
 def test_another_local_time_is_refused_only_where_the_group_asks_for_it() -> None:
     there = {**HERE, "tz": "Mars", "local time": "other"}
     what = f"uses 'localtime', which is 'Mars' on b:1, {HERE['tz']!r} on a:1"
-    assert compared(there) == [Difference(f"set the same TIME_ZONE, or TZ, on both, before a write {what}")]
+    assert compared(there) == [Mismatch(f"set the same TIME_ZONE, or TZ, on both, before a write {what}")]
     assert compared({**there, "uses": "localtime"}) == [
-        Difference(f"set the same TIME_ZONE, or TZ, on both: the cluster {what}", fatal=True)
+        Mismatch(f"set the same TIME_ZONE, or TZ, on both: the cluster {what}", fatal=True)
     ]
 
 

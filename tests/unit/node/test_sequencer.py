@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from django_raftsqlite.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, Sequencer, Write
+from django_raftsqlite.node.cluster.sequencer import MAX_BATCH_ITEMS, RUN_SECONDS, Lease, QueuedItem, Sequencer
 from django_raftsqlite.sqlite.entry import Item, ItemKind, RequestId
 from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest, SentLockRequest
 
 FOREVER = float("inf")
 
 
-def write(name: str, *, solo: bool = False, size: int = 10, deadline: float = FOREVER, source: str = "a") -> Write:
-    return Write(name.encode(), Item(ItemKind.TRANSACTION, b"x" * size), solo, source, deadline)
+def write(
+    name: str, *, solo: bool = False, size: int = 10, deadline: float = FOREVER, source: str = "a"
+) -> QueuedItem:
+    return QueuedItem(name.encode(), Item(ItemKind.TRANSACTION, b"x" * size), solo, source, deadline)
 
 
 def lease(name: str, *, source: str = "a", nowait: bool = False) -> Lease:
     return Lease(name.encode(), source, f"holder {name}", nowait)
 
 
-def names(batch: list[Write]) -> list[str]:
+def names(batch: list[QueuedItem]) -> list[str]:
     return [w.request.decode() for w in batch]
 
 
@@ -333,10 +335,10 @@ def test_only_the_holder_can_be_deferred() -> None:
     assert sequencer.holder is held and [waiting.id for waiting in sequencer.waiting()] == [b"L2"]
 
 
-def asked(name: str, *, deadline: float = FOREVER, action: LockAction = LockAction.RENEW) -> Write:
+def asked(name: str, *, deadline: float = FOREVER, action: LockAction = LockAction.RENEW) -> QueuedItem:
     """What is asked of a lock."""
     item = Item(*SentLockRequest(LockRequest(action, name, bytes(16), 1000)).named(RequestId(bytes(16), 1), 1))
-    return Write(name.encode(), item, False, "a", deadline)
+    return QueuedItem(name.encode(), item, False, "a", deadline)
 
 
 def test_renewals_go_before_the_commit_of_whoever_holds_the_lease_and_not_without_one() -> None:

@@ -19,9 +19,9 @@ from django_raftsqlite.sqlite.entry import (
     Base,
     Item,
     ItemKind,
+    LoggedTransaction,
     RequestId,
     Result,
-    Transaction,
     result_digest,
 )
 from django_raftsqlite.sqlite.errors import StatementError
@@ -55,7 +55,7 @@ class Arbiter:
         sent = statement(sql)._replace(expect=result_digest(0, self.run(write_lock, sql)))
         self.replica.sequence += 1
         request_id = RequestId(ORIGIN, self.replica.sequence)
-        payload = encode_transaction(Transaction(request_id, 1, (sent,), base, {}, False))
+        payload = encode_transaction(LoggedTransaction(request_id, 1, (sent,), base, {}, False))
         request = Request(request_id, payload, solo=False, lease=b"claim")
         self.arbiter.commits(write_lock, request)
         return request

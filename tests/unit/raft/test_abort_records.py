@@ -8,8 +8,8 @@ import apsw
 
 from django_raftsqlite.raft.storage import log as raft_log
 from django_raftsqlite.raft.storage.abort_records import (
+    AbortPhase,
     AbortRecord,
-    Step,
     Verdict,
     commit_index_for_follower,
     encode_abort_record,
@@ -17,7 +17,7 @@ from django_raftsqlite.raft.storage.abort_records import (
 )
 from django_raftsqlite.raft.storage.log import RaftLog
 
-PROPOSED, CARRIED = AbortRecord(7, Step.PROPOSED, 5, b"x"), AbortRecord(9, Step.CARRIED, 5, b"x")
+PROPOSED, CARRIED = AbortRecord(7, AbortPhase.PROPOSED, 5, b"x"), AbortRecord(9, AbortPhase.CARRIED, 5, b"x")
 
 
 def test_an_entry_is_held_until_the_end_of_its_proposal_is_committed():
@@ -25,7 +25,7 @@ def test_an_entry_is_held_until_the_end_of_its_proposal_is_committed():
     assert verdicts([PROPOSED], 7) == {5: Verdict(True, 7, ())}
     assert verdicts([PROPOSED, CARRIED], 8)[5].held
     assert verdicts([PROPOSED, CARRIED], 9) == {5: Verdict(False, 0, (CARRIED,))}
-    assert verdicts([PROPOSED, CARRIED._replace(step=Step.WITHDRAWN)], 9) == {}
+    assert verdicts([PROPOSED, CARRIED._replace(step=AbortPhase.WITHDRAWN)], 9) == {}
     assert verdicts([PROPOSED, CARRIED, PROPOSED._replace(index=10)], 10) == {5: Verdict(True, 10, (CARRIED,))}
 
 
@@ -40,8 +40,8 @@ def test_abort_records_outlive_a_restart_and_go_with_their_entries(tmp_path):
         for index in range(1, 7):
             log.add(b"\0entry", index, 1)
         log.sync()
-        log.add(encode_abort_record(Step.PROPOSED, 5, b"x"), 7, 1)
-        log.add(encode_abort_record(Step.CARRIED, 5, b"x"), 8, 1)
+        log.add(encode_abort_record(AbortPhase.PROPOSED, 5, b"x"), 7, 1)
+        log.add(encode_abort_record(AbortPhase.CARRIED, 5, b"x"), 8, 1)
         log.sync()
     with closing(RaftLog(path)) as log:
         assert log.abort_records == [PROPOSED, CARRIED._replace(index=8)]

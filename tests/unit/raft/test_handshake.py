@@ -10,11 +10,11 @@ import pytest
 from django_raftsqlite.raft.net.frames import MAX_HELLO
 from django_raftsqlite.raft.net.handshake import (
     Certificate,
-    Difference,
     Handshake,
     HandshakeError,
     Hello,
     Identity,
+    Mismatch,
     NotMember,
 )
 
@@ -256,10 +256,10 @@ def test_another_member_at_the_dialled_address_is_refused() -> None:
         dialer.receive({**dialer.start(), "from": MIDDLE, "to": HIGH})
 
 
-def compare(here: Hello, there: Hello) -> list[Difference]:
+def compare(here: Hello, there: Hello) -> list[Mismatch]:
     """Members must have the same of what is written in capitals."""
     names = [name for name in sorted(here.facts) if here.facts[name] != there.facts.get(name)]
-    return [Difference(f"{name}: {there.facts.get(name)}, {here.facts[name]}", name.isupper()) for name in names]
+    return [Mismatch(f"{name}: {there.facts.get(name)}, {here.facts[name]}", name.isupper()) for name in names]
 
 
 def test_a_fatal_difference_is_refused_and_another_one_is_told() -> None:

@@ -14,12 +14,12 @@ from django_raftsqlite.sqlite.entry import (
     Entry,
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Result,
     Statement,
     Status,
-    Transaction,
     encode_entry,
 )
 from django_raftsqlite.sqlite.replay.machine import StateMachine
@@ -70,7 +70,7 @@ def transaction(
     return Item(
         ItemKind.TRANSACTION,
         encode_transaction(
-            Transaction(
+            LoggedTransaction(
                 RequestId(origin, sequence),
                 low_water,
                 tuple(statement(one) for one in spoken),

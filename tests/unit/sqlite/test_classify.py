@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.exceptions import NotSupportedError, ProgrammingError
-from django_raftsqlite.sqlite.determinism.connections import Connection, open_reader
+from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_reader
 from django_raftsqlite.sqlite.sql import classify as module
 from django_raftsqlite.sqlite.sql import pragmas
 from django_raftsqlite.sqlite.sql.classify import (
@@ -38,7 +38,7 @@ def replica(make_replica: Make) -> Replica:
 
 
 @pytest.fixture
-def reader(replica: Replica) -> Iterator[Connection]:
+def reader(replica: Replica) -> Iterator[SQLiteConnection]:
     reader = open_reader(replica.path, REGISTRARS)
     reader.classified = {}
     yield reader
@@ -80,7 +80,7 @@ def reader(replica: Replica) -> Iterator[Connection]:
     ],
 )
 def test_the_verb_says_what_a_statement_is(
-    replica: Replica, reader: Connection, sql: str, kind: Kind, keyword: str
+    replica: Replica, reader: SQLiteConnection, sql: str, kind: Kind, keyword: str
 ) -> None:
     """Also behind comments, and behind WITH."""
     replica.done("CREATE TABLE auto(id INTEGER PRIMARY KEY AUTOINCREMENT)")
@@ -88,7 +88,7 @@ def test_the_verb_says_what_a_statement_is(
     assert (found.kind, found.keyword) == (kind, keyword)
 
 
-def test_a_classification_says_what_the_cursor_must_know(reader: Connection) -> None:
+def test_a_classification_says_what_the_cursor_must_know(reader: SQLiteConnection) -> None:
     """rowcount, lastrowid and rows."""
     found = classify(reader, "INSERT INTO t(a) VALUES (1) RETURNING id")
     assert (found.dml, found.insert, found.returning) == (True, True, True)
@@ -98,7 +98,7 @@ def test_a_classification_says_what_the_cursor_must_know(reader: Connection) -> 
     assert classify(reader, "VACUUM").solo
 
 
-def test_transaction_statements_say_their_mode_and_savepoint(reader: Connection) -> None:
+def test_transaction_statements_say_their_mode_and_savepoint(reader: SQLiteConnection) -> None:
     """Names without their quotes."""
     assert classify(reader, "BEGIN").begin_mode == "DEFERRED"
     assert classify(reader, "begin immediate transaction").begin_mode == "IMMEDIATE"
@@ -113,7 +113,7 @@ def test_transaction_statements_say_their_mode_and_savepoint(reader: Connection)
         assert (found.kind, found.savepoint) == (kind, "s1_x")
 
 
-def test_select_for_update_is_a_read_with_a_marker(reader: Connection) -> None:
+def test_select_for_update_is_a_read_with_a_marker(reader: SQLiteConnection) -> None:
     """SQLite has no FOR UPDATE; Django's compiler writes a comment."""
     found = classify(reader, f"SELECT a FROM t {FOR_UPDATE}")
     assert (found.kind, found.for_update, found.nowait) == (Kind.READ, True, False)
@@ -138,7 +138,7 @@ def test_select_for_update_is_a_read_with_a_marker(reader: Connection) -> None:
         "CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1; END; DROP TABLE t",
     ],
 )
-def test_only_one_statement_at_a_time(reader: Connection, sql: str) -> None:
+def test_only_one_statement_at_a_time(reader: SQLiteConnection, sql: str) -> None:
     """Stacked statements are how an injection becomes a write."""
     with pytest.raises(ProgrammingError, match="You can only execute one statement at a time"):
         classify(reader, sql)
@@ -153,14 +153,14 @@ def test_only_one_statement_at_a_time(reader: Connection, sql: str) -> None:
         "CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1; DELETE FROM t; END;",
     ],
 )
-def test_a_semicolon_elsewhere_is_no_second_statement(reader: Connection, sql: str) -> None:
+def test_a_semicolon_elsewhere_is_no_second_statement(reader: SQLiteConnection, sql: str) -> None:
     """In strings, comments and trigger bodies, and at the end."""
     keyword = sql.partition(" ")[0]
     found = classify(reader, sql)
     assert (found.keyword, found.kind) == (keyword, Kind.READ if keyword == "SELECT" else Kind.WRITE)
 
 
-def test_what_sqlite_cannot_prepare_is_its_own_error(reader: Connection) -> None:
+def test_what_sqlite_cannot_prepare_is_its_own_error(reader: SQLiteConnection) -> None:
     """Surfaced as it is, and not kept: the table may exist next time."""
     for sql in ("INSERT INTO nowhere VALUES (1)", "SELEC 1", "INSERT INTO t(nope) VALUES (1)"):
         with pytest.raises(apsw.SQLError):
@@ -180,7 +180,7 @@ class TestCache:
             connection.close()
 
     def test_it_forgets_the_oldest_and_keeps_no_giants(
-        self, reader: Connection, monkeypatch: pytest.MonkeyPatch
+        self, reader: SQLiteConnection, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Bounded, whatever SQL an application makes up."""
         monkeypatch.setattr(module, "_CACHE_SIZE", 8)
@@ -192,7 +192,7 @@ class TestCache:
         classify(reader, giant)
         assert giant not in reader.classified
 
-    def test_it_stays_right_when_a_table_becomes_a_temporary_one(self, reader: Connection) -> None:
+    def test_it_stays_right_when_a_table_becomes_a_temporary_one(self, reader: SQLiteConnection) -> None:
         """The verb decides while a connection has no tables of its own; afterwards it is asked anew."""
         sql = "INSERT INTO t(a) VALUES (1)"
         assert classify(reader, sql).kind is Kind.WRITE
@@ -218,12 +218,12 @@ class TestRefusals:
             "ALTER TABLE t RENAME TO _raftsqlite_t",
         ],
     )
-    def test_our_own_tables_are_not_written(self, reader: Connection, sql: str) -> None:
+    def test_our_own_tables_are_not_written(self, reader: SQLiteConnection, sql: str) -> None:
         """They say what was applied. An identifier cannot be put together at run time, so its text is looked for."""
         with pytest.raises(NotSupportedError, match="node's own"):
             classify(reader, sql)
 
-    def test_our_own_tables_may_be_read(self, reader: Connection) -> None:
+    def test_our_own_tables_may_be_read(self, reader: SQLiteConnection) -> None:
         """Reads are nobody's replay."""
         assert classify(reader, "SELECT version FROM _raftsqlite_state").kind is Kind.READ
 
@@ -238,7 +238,7 @@ class TestRefusals:
         ],
     )
     def test_a_write_cannot_use_what_only_this_connection_has(
-        self, reader: Connection, tmp_path: Path, sql: str
+        self, reader: SQLiteConnection, tmp_path: Path, sql: str
     ) -> None:
         """Temporary and attached tables are not on the apply connection."""
         other = apsw.Connection(str(tmp_path / "other"))
@@ -252,7 +252,7 @@ class TestRefusals:
         for private in ("INSERT INTO priv SELECT a FROM t", "INSERT INTO other.o VALUES (1)", "DROP TABLE priv"):
             assert classify(reader, private).kind is Kind.LOCAL
 
-    def test_sqlites_own_tables_are_not_written(self, replica: Replica, reader: Connection) -> None:
+    def test_sqlites_own_tables_are_not_written(self, replica: Replica, reader: SQLiteConnection) -> None:
         """Statistics written by hand act only after a restart: nodes would plan differently."""
         replica.done("INSERT INTO t(a) VALUES (1)", "ANALYZE")
         for sql in ("UPDATE sqlite_stat1 SET stat = '1 1'", "DELETE FROM sqlite_stat1"):
@@ -261,14 +261,14 @@ class TestRefusals:
         with pytest.raises((apsw.SQLError, NotSupportedError)):
             classify(reader, "DELETE FROM sqlite_schema")
 
-    def test_a_write_cannot_look_at_pages_or_at_its_connection(self, reader: Connection) -> None:
+    def test_a_write_cannot_look_at_pages_or_at_its_connection(self, reader: SQLiteConnection) -> None:
         """How full the file is depends on batches and checkpoints; the schema is the same everywhere."""
         for source in ("pragma_page_count", "pragma_data_version", "pragma_compile_options", "dbstat"):
             with pytest.raises(NotSupportedError, match=source):
                 classify(reader, f"INSERT INTO t(a) SELECT x.* FROM (SELECT 1 FROM {source} LIMIT 1) AS x")
         classify(reader, "INSERT INTO t(a) SELECT name FROM pragma_table_info('t')")
 
-    def test_what_fts5_locale_gives_is_for_fts5_alone(self, reader: Connection) -> None:
+    def test_what_fts5_locale_gives_is_for_fts5_alone(self, reader: SQLiteConnection) -> None:
         """Its bytes begin with a random number of each connection's."""
         for sql in (
             "INSERT INTO t(a) VALUES (fts5_locale('en', 'x'))",
@@ -278,7 +278,7 @@ class TestRefusals:
                 classify(reader, sql)
         assert classify(reader, "INSERT INTO found VALUES (fts5_locale('en', 'x'))").kind is Kind.WRITE
 
-    def test_load_extension_is_refused_in_writes(self, reader: Connection) -> None:
+    def test_load_extension_is_refused_in_writes(self, reader: SQLiteConnection) -> None:
         """No other node would have it."""
         with pytest.raises(NotSupportedError, match="load_extension"):
             classify(reader, "INSERT INTO t(a) SELECT load_extension('x')")
@@ -293,7 +293,7 @@ class TestRefusals:
             'CREATE VIEW w AS SELECT upper(a), "nowhere"(a) FROM t',
         ],
     )
-    def test_a_definition_may_name_only_what_every_node_has(self, reader: Connection, sql: str) -> None:
+    def test_a_definition_may_name_only_what_every_node_has(self, reader: SQLiteConnection, sql: str) -> None:
         """SQLite looks these names up at their first use: on the apply connection of every node at once."""
         with pytest.raises(NotSupportedError, match="nowhere"):
             classify(reader, sql)
@@ -311,14 +311,14 @@ class TestRefusals:
             "CREATE TRIGGER r INSTEAD OF INSERT ON v BEGIN INSERT INTO t(a) VALUES (LPAD(new.a, 3, ' ')); END",
         ],
     )
-    def test_definitions_with_known_names_are_accepted(self, reader: Connection, sql: str) -> None:
+    def test_definitions_with_known_names_are_accepted(self, reader: SQLiteConnection, sql: str) -> None:
         """Keywords, column lists, common table expressions and modules are no unknown functions."""
         assert classify(reader, sql).kind is Kind.WRITE
 
 
 class TestPragmas:
     @pytest.mark.parametrize("name", sorted(pragmas.STATE))
-    def test_connection_state_is_the_drivers_to_keep(self, reader: Connection, name: str) -> None:
+    def test_connection_state_is_the_drivers_to_keep(self, reader: SQLiteConnection, name: str) -> None:
         """It travels with every transaction."""
         assert classify(reader, f"PRAGMA {name}").pragma == (name, None)
         found = classify(reader, f"pragma main.{name.upper()}('off');")
@@ -350,7 +350,7 @@ class TestPragmas:
             ("PRAGMA optimize(0x10002)", Kind.EMPTY),
         ],
     )
-    def test_each_is_sorted(self, reader: Connection, sql: str, kind: Kind) -> None:
+    def test_each_is_sorted(self, reader: SQLiteConnection, sql: str, kind: Kind) -> None:
         """Reads, replicated fields, and tuning that is usual in an init_command."""
         found = classify(reader, sql)
         assert found.kind is kind
@@ -373,12 +373,14 @@ class TestPragmas:
             "PRAGMA something_new",
         ],
     )
-    def test_the_nodes_own_and_the_unknown_are_refused_with_a_reason(self, reader: Connection, sql: str) -> None:
+    def test_the_nodes_own_and_the_unknown_are_refused_with_a_reason(
+        self, reader: SQLiteConnection, sql: str
+    ) -> None:
         """And not run: many pragmas act while they are prepared."""
         with pytest.raises(NotSupportedError, match=r"^PRAGMA \w+.* is refused: \w+"):
             classify(reader, sql)
 
-    def test_asking_for_what_is_already_so_does_not_set_it(self, reader: Connection) -> None:
+    def test_asking_for_what_is_already_so_does_not_set_it(self, reader: SQLiteConnection) -> None:
         """The driver runs the question instead."""
         assert classify(reader, "PRAGMA journal_mode = wal").pragma == ("journal_mode", None)
 
@@ -390,7 +392,7 @@ class TestPragmas:
         """https://sqlite.org/pragma.html: 1 yes true on, 0 no false off."""
         assert pragmas.boolean(value) == expected
 
-    def test_no_pragma_of_this_sqlite_is_forgotten(self, reader: Connection) -> None:
+    def test_no_pragma_of_this_sqlite_is_forgotten(self, reader: SQLiteConnection) -> None:
         """Each is on exactly one list, or refused as unknown: new ones must be looked at."""
         lists = [set(pragmas.STATE), pragmas.REPLICATED, pragmas.READS, pragmas.HARMLESS]
         lists += [set(pragmas.IGNORED), set(pragmas.NODE_OWNED)]

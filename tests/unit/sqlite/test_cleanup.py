@@ -6,7 +6,7 @@ import pytest
 
 from django_raftsqlite.jobs import once
 from django_raftsqlite.sqlite.cleanup import Cleanup, cleanup_in
-from django_raftsqlite.sqlite.entry import Item, RequestId, Statement, Transaction
+from django_raftsqlite.sqlite.entry import Item, LoggedTransaction, RequestId, Statement
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES, encode_pieces
 from django_raftsqlite.storage import store
 
@@ -15,7 +15,7 @@ TASKS = 'UPDATE "django_tasks_database_dbtaskresult" SET '
 
 def judge(*statements, value=b""):
     request = RequestId(bytes(16), 1)
-    transaction = Transaction(request, 1, [Statement(sql, (value,), 0, 0) for sql in statements])
+    transaction = LoggedTransaction(request, 1, [Statement(sql, (value,), 0, 0) for sql in statements])
     return cleanup_in(Item(*encode_pieces(transaction, limit=2**30).named(request, 1)))
 
 

@@ -15,10 +15,10 @@ from django_raftsqlite.sqlite.entry import (
     Entry,
     Item,
     ItemKind,
+    LoggedTransaction,
     RequestId,
     Statement,
     Status,
-    Transaction,
     encode_entry,
 )
 from django_raftsqlite.sqlite.errors import ForeignWrite, LostWrite, NodeFault
@@ -47,7 +47,7 @@ class Node:
 
     def write(self, sql: str, *parameters: Any) -> None:
         self.sequence += 1
-        transaction = Transaction(RequestId(ORIGIN, self.sequence), 1, (Statement(sql, parameters, 1000, 1),))
+        transaction = LoggedTransaction(RequestId(ORIGIN, self.sequence), 1, (Statement(sql, parameters, 1000, 1),))
         ((_, outcome),) = self._apply(Item(ItemKind.TRANSACTION, encode_transaction(transaction)))
         assert outcome.status is Status.DONE, outcome
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from django_raftsqlite.sqlite.determinism.connections import Connection, open_writer
+from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_writer
 from django_raftsqlite.sqlite.replay.digest import Recorder
 from django_raftsqlite.sqlite.tables import create
 
@@ -20,21 +20,21 @@ MANY = (
 
 
 @pytest.fixture
-def connection(tmp_path: Path) -> Connection:
+def connection(tmp_path: Path) -> SQLiteConnection:
     made = open_writer(tmp_path / "db", (), durable=False)
     create(made)
     made.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, x)")
     return made
 
 
-def recorded(connection: Connection, sql: str) -> Recorder:
+def recorded(connection: SQLiteConnection, sql: str) -> Recorder:
     recorder = Recorder(connection)
     recorder.start()
     connection.execute(sql)
     return recorder
 
 
-def test_changes_are_hashed_alike_at_once_and_piece_by_piece(connection: Connection, monkeypatch) -> None:
+def test_changes_are_hashed_alike_at_once_and_piece_by_piece(connection: SQLiteConnection, monkeypatch) -> None:
     """How many there are is no part of it, but as the changes themselves."""
     recorder = recorded(connection, MANY.format(500))
     small, large = hashlib.blake2b(), hashlib.blake2b()
@@ -46,7 +46,7 @@ def test_changes_are_hashed_alike_at_once_and_piece_by_piece(connection: Connect
     connection.close()
 
 
-def test_a_large_value_is_not_held_at_once(connection: Connection) -> None:
+def test_a_large_value_is_not_held_at_once(connection: SQLiteConnection) -> None:
     """Of an inserted row the session keeps the key only; what counts is how large its changeset is going to be."""
     recorder = recorded(connection, "INSERT INTO t(x) VALUES (zeroblob(1000000))")
     assert recorder.feed(hashlib.blake2b())
@@ -54,7 +54,7 @@ def test_a_large_value_is_not_held_at_once(connection: Connection) -> None:
     connection.close()
 
 
-def test_other_threads_have_the_write_lock_while_many_changes_are_hashed(connection: Connection) -> None:
+def test_other_threads_have_the_write_lock_while_many_changes_are_hashed(connection: SQLiteConnection) -> None:
     """The node's loop is one of them: without its heartbeats the group elects another leader."""
     recorder = recorded(connection, MANY.format(200_000))
     stop = threading.Event()

@@ -22,7 +22,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from django_raftsqlite.sqlite.determinism import clock, vfs
-from django_raftsqlite.sqlite.determinism.connections import Connection, open_writer
+from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_writer
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry, register
 from django_raftsqlite.sqlite.errors import convert_error
 from django_raftsqlite.sqlite.tables import create
@@ -33,11 +33,11 @@ NOW = "2023-11-14 22:13:20"
 
 
 @pytest.fixture
-def connect(tmp_path: Path) -> Iterator[Callable[..., Connection]]:
+def connect(tmp_path: Path) -> Iterator[Callable[..., SQLiteConnection]]:
     """Opens writable connections with these registrars."""
     opened = []
 
-    def open_one(*registrars: Callable[[FunctionRegistry], None]) -> Connection:
+    def open_one(*registrars: Callable[[FunctionRegistry], None]) -> SQLiteConnection:
         connection = open_writer(tmp_path / "db", registrars)
         create(connection)
         opened.append(connection)
@@ -80,13 +80,13 @@ class TestClock:
         ],
     )
     def test_every_way_to_ask_for_the_time_gives_the_statements(
-        self, connect: Callable[..., Connection], sql: str, expected: object
+        self, connect: Callable[..., SQLiteConnection], sql: str, expected: object
     ) -> None:
         """All of SQLite's date functions read the VFS's clock."""
         with replaying(CLOCK + 123, 1):
             assert value(connect(), sql) == expected
 
-    def test_a_columns_default_gives_it_too(self, connect: Callable[..., Connection]) -> None:
+    def test_a_columns_default_gives_it_too(self, connect: Callable[..., SQLiteConnection]) -> None:
         """A default is evaluated at the insert, not written into the statement."""
         connection = connect()
         connection.execute("CREATE TABLE t(x, at DEFAULT CURRENT_TIMESTAMP, r DEFAULT (random()))")
@@ -97,7 +97,7 @@ class TestClock:
         assert first == second
         assert first[0] == NOW
 
-    def test_without_an_entry_it_is_the_real_time(self, connect: Callable[..., Connection]) -> None:
+    def test_without_an_entry_it_is_the_real_time(self, connect: Callable[..., SQLiteConnection]) -> None:
         """Ordinary reads ask for now and mean it."""
         connection = connect()
         with replaying(CLOCK, 1):
@@ -106,7 +106,7 @@ class TestClock:
         seen = value(connection, "SELECT unixepoch()")
         assert before <= seen <= int(time.time())
 
-    def test_each_thread_has_its_own(self, connect: Callable[..., Connection]) -> None:
+    def test_each_thread_has_its_own(self, connect: Callable[..., SQLiteConnection]) -> None:
         """The speculative connection and apply run at the same time, in other threads than the readers."""
         connection = connect()
         seen: list[int] = []
@@ -116,7 +116,7 @@ class TestClock:
             thread.join()
         assert seen[0] > CLOCK // 1000
 
-    def test_files_are_read_and_written_without_python(self, connect: Callable[..., Connection]) -> None:
+    def test_files_are_read_and_written_without_python(self, connect: Callable[..., SQLiteConnection]) -> None:
         """Only the clock is ours: the interpreter lock would be taken for every page."""
         assert connect().open_vfs == vfs.NAME
         told = {details["zName"]: details for details in apsw.vfs_details()}
@@ -169,7 +169,7 @@ class TestClock:
 class TestRandomness:
     SQL = "SELECT random(), hex(randomblob(16)), RAND(), random() FROM (SELECT 1 UNION ALL SELECT 2)"
 
-    def test_the_same_seed_gives_the_same_values(self, connect: Callable[..., Connection]) -> None:
+    def test_the_same_seed_gives_the_same_values(self, connect: Callable[..., SQLiteConnection]) -> None:
         """On another connection too, whatever was drawn before."""
         one, two = connect(django_functions), connect(django_functions)
         value(two, "SELECT random()")
@@ -180,7 +180,7 @@ class TestRandomness:
         assert seen[0] == seen[1]
         assert len({cell for row in seen[0] for cell in row}) == 8
 
-    def test_another_seed_gives_others(self, connect: Callable[..., Connection]) -> None:
+    def test_another_seed_gives_others(self, connect: Callable[..., SQLiteConnection]) -> None:
         """Two statements of one transaction must not get the same UUID."""
         connection = connect(django_functions)
         seen = set()
@@ -189,12 +189,12 @@ class TestRandomness:
                 seen.add(tuple(connection.execute(self.SQL).fetchall()))
         assert len(seen) == 5
 
-    def test_without_a_seed_it_is_real_randomness(self, connect: Callable[..., Connection]) -> None:
+    def test_without_a_seed_it_is_real_randomness(self, connect: Callable[..., SQLiteConnection]) -> None:
         """A read on a reader is nobody's replay."""
         connection = connect(django_functions)
         assert len({tuple(connection.execute(self.SQL).fetchall()) for _ in range(5)}) == 5
 
-    def test_order_by_random_repeats(self, connect: Callable[..., Connection]) -> None:
+    def test_order_by_random_repeats(self, connect: Callable[..., SQLiteConnection]) -> None:
         """`order_by('?')` within a write picks the same rows everywhere."""
         connection = connect()
         connection.execute("CREATE TABLE t(a)")
@@ -206,7 +206,7 @@ class TestRandomness:
                 orders.append([a for (a,) in connection.execute("SELECT a FROM t ORDER BY random()")])
         assert orders[0] == orders[1] != sorted(orders[0])
 
-    def test_they_look_like_sqlites_own(self, connect: Callable[..., Connection]) -> None:
+    def test_they_look_like_sqlites_own(self, connect: Callable[..., SQLiteConnection]) -> None:
         """random() is a 64-bit integer whose abs() exists; randomblob() has at least a byte."""
         connection = connect()
         with replaying(CLOCK, 3):
@@ -218,7 +218,7 @@ class TestRandomness:
         with pytest.raises(apsw.TooBigError):
             value(connection, "SELECT randomblob(2000000000)")
 
-    def test_djangos_uuids_are_drawn_from_the_entry(self, connect: Callable[..., Connection]) -> None:
+    def test_djangos_uuids_are_drawn_from_the_entry(self, connect: Callable[..., SQLiteConnection]) -> None:
         """In the form its own function gives; only where Django registers them."""
 
         def registrar(registry: FunctionRegistry) -> None:
@@ -272,7 +272,7 @@ class TestCounters:
     @pytest.mark.parametrize("triggers", [True, False])
     @pytest.mark.parametrize("program", PROGRAMS)
     def test_changes_is_sqlites_own_but_for_what_was_before(
-        self, connect: Callable[..., Connection], program: tuple[str, ...], triggers: bool
+        self, connect: Callable[..., SQLiteConnection], program: tuple[str, ...], triggers: bool
     ) -> None:
         """As on a connection that was just opened, also within triggers and after statements that fail."""
 
@@ -304,7 +304,7 @@ class TestCounters:
 
 
 class TestRegistry:
-    def test_djangos_functions_can_be_registered(self, connect: Callable[..., Connection]) -> None:
+    def test_djangos_functions_can_be_registered(self, connect: Callable[..., SQLiteConnection]) -> None:
         """They are handed in by a registrar, and are written for sqlite3's signatures."""
         connection = connect(django_functions)
         assert value(connection, "SELECT django_date_extract('year', '2024-05-06')") == 2024
@@ -315,7 +315,7 @@ class TestRegistry:
         assert ("rand", 0) in connection.registry.names
         assert ("stddev_pop", 1) in connection.registry.names
 
-    def test_the_names_are_what_registrars_registered(self, connect: Callable[..., Connection]) -> None:
+    def test_the_names_are_what_registrars_registered(self, connect: Callable[..., SQLiteConnection]) -> None:
         """Lower case with the number of arguments; our own overrides are everywhere and not listed."""
 
         def registrar(registry: FunctionRegistry) -> None:
@@ -325,7 +325,7 @@ class TestRegistry:
         assert connect(registrar).registry.names == {("twice", 1), ("backwards", -2)}
         assert connect().registry.names == frozenset()
 
-    def test_a_deterministic_function_may_be_indexed(self, connect: Callable[..., Connection]) -> None:
+    def test_a_deterministic_function_may_be_indexed(self, connect: Callable[..., SQLiteConnection]) -> None:
         """SQLite refuses others in an index."""
 
         def registrar(registry: FunctionRegistry) -> None:
@@ -338,7 +338,7 @@ class TestRegistry:
         with pytest.raises(apsw.SQLError, match="non-deterministic"):
             connection.execute("CREATE INDEX j ON t(no(a))")
 
-    def test_window_functions_have_sqlite3s_methods(self, connect: Callable[..., Connection]) -> None:
+    def test_window_functions_have_sqlite3s_methods(self, connect: Callable[..., SQLiteConnection]) -> None:
         """step, inverse, value and finalize."""
 
         class Sum:
@@ -381,13 +381,15 @@ class TestLongTexts:
         ["REPEAT('ab', 1000000000000000)", "LPAD('a', 1000000000000000, 'xy')", "RPAD('a', 1000000000000000, 'xy')"],
     )
     def test_a_text_above_sqlites_limit_is_too_big_for_every_machine(
-        self, connect: Callable[..., Connection], sql: str
+        self, connect: Callable[..., SQLiteConnection], sql: str
     ) -> None:
         with pytest.raises(apsw.TooBigError) as caught:
             value(connect(django_functions), f"SELECT {sql}")
         assert convert_error(caught.value).code == apsw.SQLITE_TOOBIG
 
-    def test_a_long_filling_costs_no_more_than_what_is_taken_of_it(self, connect: Callable[..., Connection]) -> None:
+    def test_a_long_filling_costs_no_more_than_what_is_taken_of_it(
+        self, connect: Callable[..., SQLiteConnection]
+    ) -> None:
         """A million characters, a million times over, would be beyond any memory."""
         connection = connect(django_functions)
         for function in ("LPAD", "RPAD"):
@@ -439,7 +441,7 @@ class TestErrors:
         ],
     )
     def test_each_failure_has_its_kind_and_sqlites_code(
-        self, connect: Callable[..., Connection], sql: str, parameters: Any, kind: str, code: int
+        self, connect: Callable[..., SQLiteConnection], sql: str, parameters: Any, kind: str, code: int
     ) -> None:
         """A KeyError is a missing parameter, unless a function raised it."""
 

@@ -14,10 +14,10 @@ from django_raftsqlite.sqlite.entry import (
     Fence,
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Status,
-    Transaction,
     encode_entry,
 )
 from django_raftsqlite.sqlite.file.copying import Layout
@@ -64,7 +64,7 @@ class Cluster:
     def write(self, sql: str, *fences: Fence) -> Outcome:
         self.replica.sequence += 1
         request = RequestId(ORIGIN, self.replica.sequence)
-        transaction = Transaction(request, request.sequence, (statement(sql),), fences=fences)
+        transaction = LoggedTransaction(request, request.sequence, (statement(sql),), fences=fences)
         (outcome,) = self.replica.apply(Item(ItemKind.TRANSACTION, encode_transaction(transaction)), time=self.time)
         return outcome
 
@@ -154,7 +154,7 @@ def test_a_large_transaction_has_its_fence_in_its_parts(cluster: Cluster) -> Non
     for fence in (Fence("a", token), Fence("a", token + 1)):
         replica.sequence += 1
         request = RequestId(ORIGIN, replica.sequence)
-        transaction = Transaction(request, 1, (statement("INSERT INTO t VALUES (1)"),), fences=(fence,))
+        transaction = LoggedTransaction(request, 1, (statement("INSERT INTO t VALUES (1)"),), fences=(fence,))
         encoded = encode_pieces(transaction, limit=10_000, part_bytes=20)
         for number, piece in enumerate(encoded.pieces):
             replica.sequence += 1

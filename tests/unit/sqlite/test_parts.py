@@ -13,10 +13,10 @@ import pytest
 from django_raftsqlite.sqlite.entry import (
     Item,
     ItemKind,
+    LoggedTransaction,
     Outcome,
     RequestId,
     Status,
-    Transaction,
     decode_transaction,
 )
 from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
@@ -50,7 +50,7 @@ class Sent:
         self.request = RequestId(ORIGIN, sequence)
         self.low_water = low_water
         statements = tuple(statement(one) for one in spoken)
-        self.transaction = Transaction(self.request, low_water, statements, **fields)
+        self.transaction = LoggedTransaction(self.request, low_water, statements, **fields)
         self.encoded = encode_pieces(self.transaction, limit=10**9, part_bytes=part_bytes)
         assert len(self.encoded.pieces) > 1
 
@@ -346,7 +346,7 @@ class TestEncoding:
         """Cut into pieces of one size, whatever the size of the statements."""
         parameters = {"a": None, "b": 2**63 - 1, "c": 1.5, "d": "\udcff", "e": bytes(300)}
         spoken = [statement(("INSERT", parameters)), statement("x" * 130)._replace(expect=bytes(8))]
-        made = Transaction(RequestId(ORIGIN, 3), 2, tuple(spoken), None, {"foreign_keys": 0}, True)
+        made = LoggedTransaction(RequestId(ORIGIN, 3), 2, tuple(spoken), None, {"foreign_keys": 0}, True)
         encoded = encode_pieces(made, limit=10_000, part_bytes=part_bytes)
         data = b"".join(encoded.pieces)
         assert data == encode_transaction(made)
@@ -357,7 +357,7 @@ class TestEncoding:
 
     def test_a_transaction_beyond_the_limit_is_refused_with_its_size(self) -> None:
         """So that its author can be told how much there is; at the limit it is taken."""
-        made = Transaction(RequestId(ORIGIN, 3), 2, tuple(statement(one) for one in INSERTS))
+        made = LoggedTransaction(RequestId(ORIGIN, 3), 2, tuple(statement(one) for one in INSERTS))
         size = len(encode_transaction(made))
         assert encode_pieces(made, limit=size).size == size
         with pytest.raises(TransactionTooLarge) as caught:

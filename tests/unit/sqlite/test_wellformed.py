@@ -16,11 +16,11 @@ from django_raftsqlite.sqlite.entry import (
     Fence,
     Item,
     ItemKind,
+    LoggedTransaction,
     RequestId,
     RowClaimChange,
     SeenChanges,
     Statement,
-    Transaction,
     with_seen,
 )
 from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part, encode_parted
@@ -32,7 +32,7 @@ from tests.support.seeds import choose_seed
 
 REQUEST = RequestId(b"o" * 16, 7)
 NAME = REQUEST.to_bytes()
-TRANSACTION = Transaction(
+TRANSACTION = LoggedTransaction(
     REQUEST,
     3,
     (
