@@ -1,4 +1,4 @@
-"""A request that no member can apply is aborted: its author gets an error, and the group continues by itself."""
+"""A request that no member can apply is aborted: its author gets an error, and the cluster continues by itself."""
 
 from __future__ import annotations
 

@@ -171,7 +171,7 @@ LOCAL_TIME = "both: the cluster uses 'localtime', which is"
     ],
     ids=["a column", "a trigger", "a write"],
 )
-def test_where_the_group_asks_for_it_the_new_base_image_takes_over_with_the_majority(
+def test_where_the_cluster_asks_for_it_the_new_base_image_takes_over_with_the_majority(
     machines: Machines, asks: str, text: str
 ) -> None:
     """As another SQLite does: who has it waits until there are more of its kind."""

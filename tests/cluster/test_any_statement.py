@@ -1,4 +1,4 @@
-"""No statement stops the group, whatever it is; and one that plain SQLite accepts does here what it does there."""
+"""No statement stops the cluster, whatever it is; and one that plain SQLite accepts does here what it does there."""
 
 from __future__ import annotations
 

@@ -185,7 +185,7 @@ def test_a_state_that_does_not_belong_to_the_log_is_refused(clock: Clock, tmp_pa
         Shell(tmp_path, applied=7)
 
 
-# R22: a group of one commits only what it synced
+# R22: a cluster of one commits only what it synced
 
 
 def test_r22_the_bare_library_commits_in_the_tick_that_writes(clock: Clock) -> None:
@@ -213,7 +213,7 @@ def test_r22_a_sole_voter_commits_its_synced_entries(clock: Clock, tmp_path: Pat
     assert all(index <= on_disk for index, on_disk in durable)
 
 
-def test_r22_a_group_of_one_with_a_failing_disk_is_no_leader(clock: Clock, tmp_path: Path) -> None:
+def test_r22_a_cluster_of_one_with_a_failing_disk_is_no_leader(clock: Clock, tmp_path: Path) -> None:
     """Its term and vote are persistent state as well."""
     with Shell(tmp_path, "") as shell:
         shell.log.broken = "before the write"

@@ -112,7 +112,7 @@ def test_r16_a_read_on_a_member_that_does_not_lead_is_told_at_once(shell: Shell)
     assert answers == [None]
 
 
-def test_r16_a_group_of_one_answers_as_soon_as_it_is_established(clock: Clock, tmp_path: Path) -> None:
+def test_r16_a_cluster_of_one_answers_as_soon_as_it_is_established(clock: Clock, tmp_path: Path) -> None:
     """It is its own quorum."""
     with Shell(tmp_path, "") as shell:
         shell.tick()

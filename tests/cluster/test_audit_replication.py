@@ -99,7 +99,7 @@ def test_r2_a_conflict_replaces_the_entry_and_all_after_it(shell: Shell) -> None
 
 
 def test_r2_a_conflict_with_a_committed_entry_stops_the_member(shell: Shell) -> None:
-    """It would mean that the group has forked: nothing is replaced, and the log refuses everything."""
+    """It would mean that the cluster has forked: nothing is replaced, and the log refuses everything."""
     shell.receive("b", append_entries(1, (1, 0), FIVE, commit=4))
     with pytest.raises(LogFault, match="forked"):
         shell.receive("c", append_entries(2, (3, 1), [(b"\x01x", 4, 2)]))

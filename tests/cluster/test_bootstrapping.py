@@ -86,7 +86,7 @@ def lose_database(config):
 
 
 @pytest.mark.parametrize("highest", [False, True], ids=["lowest address", "highest address"])
-def test_a_sole_initial_member_with_a_new_disk_rejoins_the_group_that_grew_from_it(tmp_path, highest):
+def test_a_sole_initial_member_with_a_new_disk_rejoins_the_cluster_that_grew_from_it(tmp_path, highest):
     with grown_group_without_its_first_disk(tmp_path, 3, highest=highest) as trio:
         trio.configs[0] = replace(trio.configs[0], founding_delay=3 * FOUNDING_DELAY)  # for a busy machine
         write(trio.restart(0), "INSERT INTO t VALUES (2)", timeout=DEADLINE)

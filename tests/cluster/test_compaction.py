@@ -154,7 +154,7 @@ def test_a_log_that_begins_elsewhere_than_it_says_is_a_fault(tmp_path: Path) -> 
 # Replication
 
 
-def test_a_group_goes_on_with_compacted_logs_through_elections_and_restarts(group: Simulation) -> None:
+def test_a_cluster_goes_on_with_compacted_logs_through_elections_and_restarts(group: Simulation) -> None:
     for _ in range(3):
         leader = group.elect()
         fill(group, 10)

@@ -1,4 +1,4 @@
-"""Groups whose members are looked up: whatever the nodes are told, one group comes to be at most. Virtual time."""
+"""Groups whose members are looked up: whatever the nodes are told, one cluster comes to be at most. Virtual time."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_initial_members_elect_a_leader_when_all_of_them_were_told_the_same(tmp_
         assert {simulation[each].view.problem for each in (A, B, C)} == {None}
 
 
-def test_once_the_group_is_there_a_majority_is_enough(tmp_path: Path) -> None:
+def test_once_the_cluster_is_there_a_majority_is_enough(tmp_path: Path) -> None:
     with seekers((A, B, C), tmp_path) as simulation:
         for address in (A, B, C):
             tell(simulation, address, (A, B, C))
@@ -78,7 +78,7 @@ def test_what_an_initial_member_was_told_first_stays_over_restarts_and_other_ans
         assert simulation[A].members.voters == {A, B, C}
 
 
-def test_two_majorities_of_different_sets_are_no_two_groups(tmp_path: Path) -> None:
+def test_two_majorities_of_different_sets_are_no_two_clusters(tmp_path: Path) -> None:
     """Two of {a, b, c} and two of {a, c, d}, each with a majority of its own."""
     with seekers((A, B, C, D), tmp_path) as simulation:
         for address, named in ((A, (A, B, C)), (B, (A, B, C)), (C, (A, C, D)), (D, (A, C, D))):
@@ -87,8 +87,8 @@ def test_two_majorities_of_different_sets_are_no_two_groups(tmp_path: Path) -> N
         assert not simulation.leaders
 
 
-def test_a_node_that_is_told_of_a_group_that_is_there_joins_it(tmp_path: Path) -> None:
-    """Also one that has taken itself for an initial member, with others of that group or none."""
+def test_a_node_that_is_told_of_a_cluster_that_is_there_joins_it(tmp_path: Path) -> None:
+    """Also one that has taken itself for an initial member, with others of that cluster or none."""
     with seekers((A, B, C, D, E), tmp_path) as simulation:
         for address in (A, B, C):
             tell(simulation, address, (A, B, C))
@@ -102,7 +102,7 @@ def test_a_node_that_is_told_of_a_group_that_is_there_joins_it(tmp_path: Path) -
 
 @pytest.mark.parametrize("named", [(A, B, C), (B, C, D), (A, B, C, D), (B, C)])
 def test_an_initial_member_that_lost_its_disk_is_admitted_again(tmp_path: Path, named: tuple[str, ...]) -> None:
-    """Whatever part of the group it is told of."""
+    """Whatever part of the cluster it is told of."""
     with seekers((A, B, C, D), tmp_path) as simulation:
         for address in (A, B, C):
             tell(simulation, address, (A, B, C))
@@ -122,7 +122,7 @@ def test_an_initial_member_that_lost_its_disk_is_admitted_again(tmp_path: Path, 
 
 
 def wild(folder: Path, seed: int) -> tuple[int, int]:
-    """Five nodes, of which three at a time found a group, are told anything; how many groups there are in the end,
+    """Five nodes, of which three at a time found a cluster, are told anything; how many groups there are in the end,
     and how many nodes took themselves for initial members."""
     chance = random.Random(seed)
     everybody = (A, B, C, D, E)
@@ -155,7 +155,7 @@ def wild(folder: Path, seed: int) -> tuple[int, int]:
 
 
 @pytest.mark.slow
-def test_whatever_nodes_are_told_there_is_one_group_at_most(tmp_path: Path) -> None:
+def test_whatever_nodes_are_told_there_is_one_cluster_at_most(tmp_path: Path) -> None:
     """The simulation looks as well: one leader in a term, and one entry at an index."""
     first = choose_seed() % 10**6
     print(f"seeds {first} to {first + 39}")
@@ -164,7 +164,7 @@ def test_whatever_nodes_are_told_there_is_one_group_at_most(tmp_path: Path) -> N
     assert sum(groups for groups, _ in ended) > 0, "nothing ever came to be"
 
 
-def test_without_the_rule_that_all_initial_members_must_be_there_two_groups_come_to_be(
+def test_without_the_rule_that_all_initial_members_must_be_there_two_clusters_come_to_be(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So the tests above can fail."""

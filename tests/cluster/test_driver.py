@@ -1,4 +1,4 @@
-"""Three drivers on loopback ports, with real logs and threads: the group goes on while any one of them is away."""
+"""Three drivers on loopback ports, with real logs and threads: the cluster goes on while any one of them is away."""
 
 from __future__ import annotations
 
@@ -456,7 +456,7 @@ def test_room_holds_back_commits(tmp_path: Path) -> None:
         wait_until(lambda: slow.payloads == payloads, "it caught up")
 
 
-def test_a_group_of_one_leads_at_once_and_opens_no_port(tmp_path: Path) -> None:
+def test_a_cluster_of_one_leads_at_once_and_opens_no_port(tmp_path: Path) -> None:
     """The embedded default: no socket, not even of its own address, which somebody else may have."""
     addresses = free_addresses(1)
     member = Member(RaftConfig(addresses[0], addresses, tmp_path / "n.raft" / "log", secret=None))
@@ -577,7 +577,7 @@ def test_members_that_run_on_another_sqlite_do_not_meet(tmp_path: Path, caplog: 
         assert any("python differs" in line for line in lines(caplog))
 
 
-def test_whoever_does_not_speak_what_the_group_uses_is_sent_away_and_not_let_in_again(
+def test_whoever_does_not_speak_what_the_cluster_uses_is_sent_away_and_not_let_in_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Also when its session is older than the decision; each end says why."""

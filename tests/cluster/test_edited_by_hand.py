@@ -1,4 +1,4 @@
-"""A group of one whose file another program edits or replaces: it goes on with that, as a site on SQLite does."""
+"""A cluster of one whose file another program edits or replaces: it goes on with that, as a site on SQLite does."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ def connect(trio: Cluster) -> Iterator[Callable[..., dbapi.Connection]]:
         connection = dbapi.connect(node.config, node=node)
         assert node.hosting != attached
         opened.append(connection)
-        connection.execute("DELETE FROM t WHERE false")  # else the group has yet to know the process
+        connection.execute("DELETE FROM t WHERE false")  # else the cluster has yet to know the process
         return connection
 
     yield make

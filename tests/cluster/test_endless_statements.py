@@ -36,7 +36,7 @@ def connect(trio: Cluster, number: int) -> dbapi.Connection:
 def test_an_endless_write_in_autocommit_is_nobody_elses(trio: Cluster) -> None:
     """Also where nobody waits: it is interrupted before it gets into the log, and the message names the setting."""
     with connect(trio, trio.follower()) as connection:
-        connection.execute("UPDATE t SET x = 1")  # the group knows this process now
+        connection.execute("UPDATE t SET x = 1")  # the cluster knows this process now
         before = trio.settle()["digest"]
         with pytest.raises(OperationalError, match=r'OPTIONS\["timeout"\]'):
             connection.execute(f"UPDATE t SET x = {FOR_EVER}")
@@ -76,7 +76,7 @@ def test_an_endless_statement_in_a_transaction_ends_when_others_want_to_write(tr
 
 
 @pytest.mark.slow
-def test_a_pattern_without_an_end_keeps_no_node_from_its_group(
+def test_a_pattern_without_an_end_keeps_no_node_from_its_cluster(
     trio: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a read, and in a write: a search by Python's `re` would hold the interpreter lock, and with it the node."""

@@ -44,7 +44,7 @@ def stops_soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_a_group_goes_on_without_the_request_and_with_all_others(tmp_path: Path) -> None:
+def test_a_cluster_goes_on_without_the_request_and_with_all_others(tmp_path: Path) -> None:
     with at_its_end(tmp_path, 3) as nodes:
         config = nodes.configs[0]
         told = plan_recovery(config, nodes.peers)
@@ -71,7 +71,7 @@ def test_a_group_goes_on_without_the_request_and_with_all_others(tmp_path: Path)
 def test_a_decision_that_was_interrupted_is_finished_before_the_node_runs_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else it would go on in a group whose other members may apply what it has not."""
+    """Else it would go on in a cluster whose other members may apply what it has not."""
     with at_its_end(tmp_path, 1) as one:
         config = one.configs[0]
         plan = plan_recovery(config, one.peers, fail_request=True)

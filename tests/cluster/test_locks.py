@@ -1,4 +1,4 @@
-"""Locks in a group of three outlive long writes and the leader; a holder that was stopped too long cannot write.
+"""Locks in a cluster of three outlive long writes and the leader; a holder that was stopped too long cannot write.
 
 `make soak` uses real times: a lock of 3 s, and transactions and rebuilds of 20 s. Otherwise all are scaled down.
 """
@@ -171,7 +171,7 @@ def error_of(call: Callable[[], object]) -> Exception | None:
 def test_locks_wait_for_no_write_lease_that_is_kept_for_nothing(three: Cluster) -> None:
     """The request would time out long before ``lease_timeout``."""
     leader, follower = three.leader(), three.follower()
-    write(three.nodes[follower], "INSERT INTO t VALUES (0)")  # the group knows that process from now on
+    write(three.nodes[follower], "INSERT INTO t VALUES (0)")  # the cluster knows that process from now on
     with connect(three, leader) as connection:
         connection.execute("BEGIN")
         connection.execute("INSERT INTO t VALUES (1)")

@@ -1,4 +1,4 @@
-"""Who belongs to the group: changes of the members, one at a time, on replicas with virtual time."""
+"""Who belongs to the cluster: changes of the members, one at a time, on replicas with virtual time."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_newcomer_is_a_learner_first_and_votes_when_it_has_caught_up(tmp_path:
         assert simulation[leader].members.get("d:1").id == simulation.members["d:1"].log.member_id  # type: ignore[union-attr]
 
 
-def test_a_group_of_one_grows_to_five_and_shrinks_to_three_and_loses_nothing(tmp_path: Path) -> None:
+def test_a_cluster_of_one_grows_to_five_and_shrinks_to_three_and_loses_nothing(tmp_path: Path) -> None:
     with Simulation("a", tmp_path, seed=2) as simulation:
         simulation.elect()
         fill(simulation, 10)
@@ -459,10 +459,10 @@ def test_who_is_admitted_is_not_sent_away_in_a_session_that_began_before(tmp_pat
 @pytest.mark.parametrize(
     ("seeks", "stale", "asks"), [(True, False, True), (True, True, False), (False, False, False)]
 )
-def test_an_initial_member_that_was_looked_up_asks_to_join_when_it_meets_a_group_that_has_begun(
+def test_an_initial_member_that_was_looked_up_asks_to_join_when_it_meets_a_cluster_that_has_begun(
     tmp_path: Path, seeks: bool, stale: bool, asks: bool
 ) -> None:
-    """A group that expects it sends no notice. A session from before it recorded its members does not count."""
+    """A cluster that expects it sends no notice. A session from before it recorded its members does not count."""
     with Shell(tmp_path, connected=False, seeks=seeks) as shell:
         shell.replica.connected("b", member_id("b"), same_cluster=False)
         shell.replica.membership.sessions_stale = stale
@@ -569,7 +569,7 @@ def test_nothing_committed_is_lost_while_members_come_and_go(tmp_path: Path, see
                     for address in set(simulation.addresses) - set(running):
                         simulation.restart(address)
                 case "wipe" if leading is not None and not simulation._cut:
-                    # One disk is lost while everybody else is there: what a group is to survive.
+                    # One disk is lost while everybody else is there: what a cluster is to survive.
                     voters = simulation.voters()
                     if len(voters) > 2 and voters <= set(running):
                         simulation.wipe(chance.choice(sorted(voters)))
@@ -599,7 +599,7 @@ def test_nothing_committed_is_lost_while_members_come_and_go(tmp_path: Path, see
 # New disks
 
 
-def test_nodes_with_new_disks_found_no_group_beside_the_one_that_has_the_data(tmp_path: Path) -> None:
+def test_nodes_with_new_disks_found_no_cluster_beside_the_one_that_has_the_data(tmp_path: Path) -> None:
     """Two of three machines are made anew and start first. The third, with the data, names what to do."""
     with Simulation("abc", tmp_path, seed=7) as simulation:
         simulation.elect()
@@ -636,7 +636,7 @@ def test_a_member_says_whom_it_waits_for_when_one_has_a_new_disk_and_one_is_away
         assert simulation["a"].view.problem is None
 
 
-def test_a_group_begins_with_all_its_initial_members_and_goes_on_with_a_majority(tmp_path: Path) -> None:
+def test_a_cluster_begins_with_all_its_initial_members_and_goes_on_with_a_majority(tmp_path: Path) -> None:
     with Simulation("abc", tmp_path, seed=8) as simulation:
         simulation.crash("c")
         simulation.run(10)

@@ -1,4 +1,4 @@
-"""Nodes of one group, with their real threads, sockets and files."""
+"""Nodes of one cluster, with their real threads, sockets and files."""
 
 from __future__ import annotations
 
@@ -435,7 +435,7 @@ def test_what_a_transaction_has_locked_stays_locked_while_leadership_moves(
     with cluster(tmp_path, 3, lease_timeout=None) as trio:
         write(trio.nodes[0], "CREATE TABLE t (id INTEGER PRIMARY KEY, x)")
         write(trio.nodes[0], "INSERT INTO t VALUES (1, 0)")
-        trio.quiet()  # in protocol 1, with which a group begins, a claim does not say that it is held
+        trio.quiet()  # in protocol 1, with which a cluster begins, a claim does not say that it is held
         failures: list[BaseException] = []
         done: list[int] = []
         stop = threading.Event()
@@ -542,7 +542,7 @@ def test_a_leader_read_on_a_follower_sees_what_was_acknowledged_anywhere(trio: C
         assert read(trio.nodes[follower], "SELECT max(x) FROM t") == [(number,)]
 
 
-def test_a_group_of_one_elects_itself_at_once_and_finds_its_data_again(tmp_path: Path) -> None:
+def test_a_cluster_of_one_elects_itself_at_once_and_finds_its_data_again(tmp_path: Path) -> None:
     config = NodeConfig(name=tmp_path / "one.sqlite3", address="localhost", peers=("localhost",))
     node = ProcessNode(config)
     write(node, "CREATE TABLE t (x)")
@@ -622,7 +622,7 @@ def test_a_request_of_an_origin_that_is_closed_goes_out_anew_only_if_it_was_sent
         node = alone.nodes[0]
         write(node, "CREATE TABLE t (x)")
         encode = node.request_sender.encoder((statement("INSERT INTO t VALUES (1)"),), None, {}, solo=False)
-        node.origin.renew(node.origin.id)  # the group does not know the next one
+        node.origin.renew(node.origin.id)  # the cluster does not know the next one
         request = node.origin.create(encode, solo=False)
         with pytest.raises(OriginClosed):
             node.backend().execute(request, timeout=10)
@@ -785,7 +785,7 @@ def test_files_and_socket_have_the_mode_whatever_the_umask(tmp_path: Path) -> No
 
 
 def test_files_that_come_later_have_the_mode_whatever_the_umask(tmp_path: Path) -> None:
-    """Those of a start, of a stop and of a suspicion: the next one to host may be another user of the group."""
+    """Those of a start, of a stop and of a suspicion: the next one to host may be another user of the cluster."""
 
     def modes(folder: Path) -> dict[str, str]:
         written = [path for path in folder.iterdir() if path.suffix != ".new"]  # else it is about to get its name
@@ -857,7 +857,7 @@ def test_a_port_that_is_taken_is_an_error_that_names_the_node(tmp_path: Path) ->
         node.close()
 
 
-def test_a_group_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_path: Path) -> None:
+def test_a_cluster_of_one_may_be_given_another_address_and_a_larger_one_not(tmp_path: Path) -> None:
     """Nobody else knows it by its address."""
     config = NodeConfig(name=tmp_path / "one.sqlite3", address="localhost", peers=("localhost",))
     node = ProcessNode(config)
@@ -906,7 +906,7 @@ def test_a_file_that_was_changed_while_its_node_was_stopped_is_not_believed(tmp_
         assert read(trio.nodes[victim], "SELECT x FROM t") == [("ours",)]
 
 
-def test_a_database_that_is_not_the_groups_is_not_taken_into_a_new_group(tmp_path: Path) -> None:
+def test_a_database_that_is_not_the_clusters_is_not_taken_into_a_new_cluster(tmp_path: Path) -> None:
     """One node would begin with rows that the others never get."""
     made = Cluster(tmp_path, 3)
     stranger = apsw.Connection(str(made.configs[0].name))
@@ -917,7 +917,7 @@ def test_a_database_that_is_not_the_groups_is_not_taken_into_a_new_group(tmp_pat
     made.close()
 
 
-def test_a_group_of_one_takes_an_existing_database_over(tmp_path: Path) -> None:
+def test_a_cluster_of_one_takes_an_existing_database_over(tmp_path: Path) -> None:
     config = NodeConfig(name=tmp_path / "one.sqlite3", address="localhost", peers=("localhost",))
     stranger = apsw.Connection(str(config.name))
     stranger.execute("CREATE TABLE t (x)").close()
@@ -931,7 +931,9 @@ def test_a_group_of_one_takes_an_existing_database_over(tmp_path: Path) -> None:
         node.close()
 
 
-def test_a_group_of_one_may_be_changed_while_it_is_stopped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_cluster_of_one_may_be_changed_while_it_is_stopped(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     config = NodeConfig(name=tmp_path / "one.sqlite3", address="localhost", peers=("localhost",))
     node = ProcessNode(config)
     write(node, "CREATE TABLE t (x)")

@@ -233,7 +233,7 @@ def test_a_newcomer_gets_a_copy_of_what_the_log_no_longer_has(tmp_path: Path) ->
         assert one.settle()["digest"]
 
 
-def test_a_group_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_path: Path) -> None:
+def test_a_cluster_that_took_a_database_over_gives_all_of_it_to_who_joins(tmp_path: Path) -> None:
     """The log alone does not have it."""
     plain = NodeConfig(name=tmp_path / "n0.sqlite3", address="localhost", peers=("localhost",))
     with sqlite3.connect(plain.name) as connection:
@@ -310,7 +310,7 @@ def stop(trio: Cluster, number: int) -> None:
     trio.nodes[number].close()
 
 
-def test_a_new_group_may_begin_at_a_new_address(trio: Cluster) -> None:
+def test_a_new_cluster_may_begin_at_a_new_address(trio: Cluster) -> None:
     write(trio, 0, 1)
     trio.settle()
     for number in range(3):
@@ -324,7 +324,7 @@ def test_a_new_group_may_begin_at_a_new_address(trio: Cluster) -> None:
     assert count(trio, 0) == 2
 
 
-def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Cluster) -> None:
+def test_a_log_that_is_not_the_databases_begins_no_new_cluster(trio: Cluster) -> None:
     """A folder was copied from another member, or the file was: what only one of them has would be lost."""
     write(trio, 0, 1)
     trio.settle()
@@ -340,7 +340,7 @@ def test_a_log_that_is_not_the_databases_begins_no_new_group(trio: Cluster) -> N
 
 
 def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: Cluster) -> None:
-    """Those of the old group are strangers to it; with empty folders they join, and everybody has the same."""
+    """Those of the old cluster are strangers to it; with empty folders they join, and everybody has the same."""
     for value in range(10):
         write(trio, 0, value)
     trio.settle()
@@ -365,7 +365,7 @@ def test_a_sole_surviving_node_founds_a_new_cluster_with_its_data(trio: Cluster)
     status = trio.nodes[0].status()
     assert status["role"] == "leader" and status["lineage"] != lineage
     assert roles(trio) == {trio.peers[0]: "leader", trio.peers[1]: "newcomer"}
-    # One comes back as it was, by itself: nothing passes between the two groups.
+    # One comes back as it was, by itself: nothing passes between the two clusters.
     trio.restart(2)
     old = trio.nodes[2]
     with pytest.raises(Unavailable, match="no quorum"):
@@ -422,7 +422,7 @@ def test_all_members_may_have_new_addresses_at_once(trio: Cluster) -> None:
         trio.settle()
 
 
-def test_a_node_with_copied_settings_and_another_groups_name_stays_outside(tmp_path: Path) -> None:
+def test_a_node_with_copied_settings_and_another_clusters_name_stays_outside(tmp_path: Path) -> None:
     """It has the secret and knows the members, so that nothing else keeps it out."""
     with cluster(tmp_path, 3, group="shop") as trio:
         trio.quiet()

@@ -117,10 +117,10 @@ def content(path: Path) -> list[tuple[Any, ...]]:
 
 @pytest.mark.slow
 def test_twenty_moments_of_a_history_under_leader_changes(trio: Cluster, place: Folder, tmp_path: Path) -> None:
-    """By index and by time: exactly what was there then, with the digest that the group had.
+    """By index and by time: exactly what was there then, with the digest that the cluster had.
 
-    Ten of its deletions, each undone and done again on the running group: restored to the index before it, the row is
-    there on all nodes, to its index it is not.
+    Ten of its deletions, each undone and done again on the running cluster: restored to the index before it, the row
+    is there on all nodes, to its index it is not.
     """
     seed = choose_seed()
     rng = random.Random(seed)
@@ -226,7 +226,7 @@ def test_a_deleted_row_is_back_on_all_nodes_with_equal_digests(trio: Cluster, pl
         for node in trio.nodes:
             assert read(node, "SELECT id, x FROM t ORDER BY id") == rows
         archived(trio)
-    # The log goes on through restores: from the one backup, entry by entry, to what the group holds now.
+    # The log goes on through restores: from the one backup, entry by entry, to what the cluster holds now.
     last = archived(trio)
     with from_moment(trio.configs[0], kept(place), Target(last)) as (_, reached):
         assert reached.digest == trio.settle()["digest"]

@@ -188,7 +188,7 @@ def test_a_version_that_was_seen_elsewhere_is_waited_for(trio: Cluster, guest: P
         assert read(node, "SELECT max(x) FROM t") == [(number,)]
 
 
-def test_what_the_group_never_had_is_told_from_what_this_node_lacks(trio: Cluster, guest: ProcessNode) -> None:
+def test_what_the_cluster_never_had_is_told_from_what_this_node_lacks(trio: Cluster, guest: ProcessNode) -> None:
     """The leader has confirmed that all it has committed is here."""
     base = trio.host(trio.leader())._applier.state.base
     for node in (*trio.nodes, guest):

@@ -1,4 +1,4 @@
-"""Members hosted by short-lived processes: they leave leading to others, but a group of them alone gets a leader."""
+"""Members hosted by short-lived processes: they leave leading to others, but a cluster of them alone gets a leader."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SEEDS = range(8)
 
 
 def simulated(folder: Path, seed: int, *, reluctant: str, addresses: str = "abc") -> Simulation:
-    """A group in virtual time, some of whose members are reluctant; each knows of the others who is not."""
+    """A cluster in virtual time, some of whose members are reluctant; each knows of the others who is not."""
     print(f"seed {seed}")
     simulation = Simulation(addresses, folder / str(seed), seed=seed)
     for address in reluctant:
@@ -42,7 +42,7 @@ def test_the_member_that_is_not_reluctant_leads(tmp_path: Path, seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_group_of_reluctant_members_alone_gets_a_leader(tmp_path: Path, seed: int) -> None:
+def test_a_cluster_of_reluctant_members_alone_gets_a_leader(tmp_path: Path, seed: int) -> None:
     with simulated(tmp_path, seed, reluctant="abc") as simulation:
         began = simulation.now
         simulation.elect()
@@ -103,17 +103,17 @@ def test_a_reluctant_leader_that_takes_nothing_new_meanwhile_hands_over_under_lo
             simulation.members[member].config = replace(config, reluctant=True)
             simulation.restart(member)
         leader = simulation.elect()
-        heir = next(a for a in "abc" if a != leader)
-        reluctant = "".join(set("abc") - {heir})
+        successor = next(a for a in "abc" if a != leader)
+        reluctant = "".join(set("abc") - {successor})
         tell(simulation, reluctant)
         for number in range(2000):
-            if simulation.leader() == heir:
+            if simulation.leader() == successor:
                 break
             if not simulation[leader].leadership_transfer.yielding:
                 simulation.propose(b"%d" % number, leader)
             simulation.run(0.001)
-        assert simulation.leader() == heir
-        assert set(simulation.leaders.values()) >= {leader, heir}
+        assert simulation.leader() == successor
+        assert set(simulation.leaders.values()) >= {leader, successor}
 
 
 def test_leadership_is_handed_over_to_a_willing_member_if_possible(tmp_path: Path) -> None:
@@ -121,11 +121,11 @@ def test_leadership_is_handed_over_to_a_willing_member_if_possible(tmp_path: Pat
         with simulated(tmp_path, seed, reluctant="", addresses="abcde") as simulation:
             old = simulation.elect()
             simulation.run(0.3)
-            heir = simulation.random.choice([a for a in "abcde" if a != old])
-            simulation[old].leadership_transfer.prefer(frozenset({heir}))
+            successor = simulation.random.choice([a for a in "abcde" if a != old])
+            simulation[old].leadership_transfer.prefer(frozenset({successor}))
             assert simulation[old].leadership_transfer.to_whoever_is_ready()
             simulation.run_until(lambda s=simulation, old=old: s.leader() not in (None, old))
-            assert simulation.leader() == heir, f"seed {seed}"
+            assert simulation.leader() == successor, f"seed {seed}"
 
 
 def test_the_members_do_not_change_during_a_leadership_transfer(tmp_path: Path) -> None:
@@ -134,13 +134,13 @@ def test_the_members_do_not_change_during_a_leadership_transfer(tmp_path: Path) 
         with simulated(tmp_path, seed, reluctant="") as simulation:
             old = simulation.elect()
             simulation.run(0.5)
-            heir, term = next(a for a in "abc" if a != old), simulation[old].term
-            simulation.act(old, lambda leader, heir=heir: leader.leadership_transfer.begin(heir))
+            successor, term = next(a for a in "abc" if a != old), simulation[old].term
+            simulation.act(old, lambda leader, successor=successor: leader.leadership_transfer.begin(successor))
             with pytest.raises(ChangeRefused, match="handing over") as refused:
                 simulation[old].membership.change(lambda members: members.add("d:1", learner=True))
             assert refused.value.passing
             simulation.run_until(lambda s=simulation, old=old: s.leader() not in (None, old))
-            assert (simulation.leader(), simulation[heir].term) == (heir, term + 1)
+            assert (simulation.leader(), simulation[successor].term) == (successor, term + 1)
 
 
 def test_the_members_can_change_again_after_a_leadership_transfer_that_failed(tmp_path: Path) -> None:
@@ -170,7 +170,7 @@ def test_a_reluctant_member_waits_anew_after_it_heard_of_a_leader() -> None:
     assert rule.holds_back(100.0, 0.4)
 
 
-def test_a_leader_stops_for_an_heir_only_briefly_and_only_when_that_one_is_close() -> None:
+def test_a_leader_stops_for_a_successor_only_briefly_and_only_when_that_one_is_close() -> None:
     rule = Reluctance(0.4, reluctant=True)
     rule.willing = frozenset("bc")
     assert rule.successor(0.0, 10_000, [("b", 5)]) is None
@@ -186,7 +186,7 @@ def test_a_leader_stops_for_an_heir_only_briefly_and_only_when_that_one_is_close
 
 
 def test_a_node_of_a_command_gives_leadership_to_a_node_of_a_server(tmp_path: Path) -> None:
-    """Real nodes: two commands keep a group at work; a server comes back, leads, and has all that was written."""
+    """Real nodes: two commands keep a cluster at work; a server comes back, leads, and has all that was written."""
     cluster = Cluster(tmp_path, 3, election_timeout=0.2)
     for number, config in enumerate(cluster.configs[:2]):
         cluster.nodes[number].close()

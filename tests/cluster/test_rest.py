@@ -53,7 +53,7 @@ def test_a_lost_leader_is_replaced_as_soon_after_an_idle_minute_as_ever(tmp_path
         assert group.now - began < 0.5, "a session that ended says that the leader is gone"
 
 
-def test_a_member_that_stood_still_while_the_group_was_idle_holds_no_election(group: Simulation) -> None:
+def test_a_member_that_stood_still_while_the_cluster_was_idle_holds_no_election(group: Simulation) -> None:
     leader = group.leader()
     assert leader is not None
     term, follower = group[leader].term, next(address for address in "abc" if address != leader)

@@ -1,4 +1,4 @@
-"""Restores of a running group of real nodes: whole or not at all, and nothing older is applied onto them."""
+"""Restores of a running cluster of real nodes: whole or not at all, and nothing older is applied onto them."""
 
 from __future__ import annotations
 
@@ -214,7 +214,7 @@ def test_a_node_that_is_stopped_before_it_applies_it_does_so_when_it_is_back(tri
     restored(trio, lineage)
 
 
-def test_what_does_not_fit_is_refused_by_the_group_and_nothing_changes(trio: Cluster, tmp_path: Path) -> None:
+def test_what_does_not_fit_is_refused_by_the_cluster_and_nothing_changes(trio: Cluster, tmp_path: Path) -> None:
     """The author is told why."""
     (tmp_path / "bad").write_bytes(b"no database" * 1000)
     with pytest.raises(OperationalError, match=r"nothing was restored.*not a SQLite database"):

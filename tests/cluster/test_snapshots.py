@@ -294,7 +294,7 @@ def test_a_node_that_cannot_know_what_is_on_its_disk_is_failed_and_not_ended(
         nodes.settle()
 
 
-def test_a_node_whose_file_has_pages_of_another_size_gets_the_groups(tmp_path: Path) -> None:
+def test_a_node_whose_file_has_pages_of_another_size_gets_the_clusters(tmp_path: Path) -> None:
     """SQLite takes no pages of another size into a file in use: so it is replaced as a whole, and serves nothing
     until then."""
     with contextlib.closing(apsw.Connection(str(tmp_path / "n2.sqlite3"))) as connection:

@@ -103,7 +103,7 @@ def shaking(configs: list[RaftConfig], **changes: Any) -> Attack:
 
 
 def test_a_wrong_secret_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
-    """Without the group's secret there is no session; the caller is told so, for its operator."""
+    """Without the cluster's secret there is no session; the caller is told so, for its operator."""
     written, told = attacked(configs, caplog, shaking(configs, secret="wrong"))
     the_line(written, "its secret is not this cluster's secret")
     assert told == [{"refused": "its secret is not this cluster's secret"}]
@@ -146,7 +146,7 @@ def test_an_oversized_frame_after_authentication_ends_that_session(
     the_line(written[1:], f"a frame of {MAX_FRAME + 1} bytes exceeds the limit")
 
 
-def test_a_peer_of_another_group_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
+def test_a_peer_of_another_cluster_is_refused(configs: list[RaftConfig], caplog: pytest.LogCaptureFixture) -> None:
     """The cluster id is part of the first message."""
     written, told = attacked(configs, caplog, shaking(configs, cluster=b"other group's id"))
     the_line(written, "another cluster")

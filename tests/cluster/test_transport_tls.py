@@ -1,4 +1,4 @@
-"""Mutual TLS: only the group's authority counts, and a certificate speaks only for the hosts it names."""
+"""Mutual TLS: only the cluster's authority counts, and a certificate speaks only for the hosts it names."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def refused(cluster: Certificates, impostor: RaftConfig, caplog: pytest.LogCaptu
             caplog.clear()
             alone = replace(impostor, peers=(target.address, impostor.address))
             endpoint = Endpoint(alone)
-            # Only dials the target: the group it believes in is that of the target, though.
+            # Only dials the target: the cluster it believes in is that of the target, though.
             endpoint.transport.identity = replace(
                 endpoint.transport.identity, cluster=target.transport.identity.cluster
             )

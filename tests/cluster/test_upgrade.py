@@ -1,4 +1,4 @@
-"""Members of different versions in one group: upgraded one by one under writes, and refused where that cannot be."""
+"""Members of different versions in one cluster: upgraded one by one under writes, and refused where that cannot be."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def check_written(made: Cluster, writers: list[Writer]) -> None:
     print({number: len(writer.acknowledged) for number, writer in enumerate(writers)}, "writes acknowledged")
 
 
-def test_a_group_is_upgraded_one_node_at_a_time_under_writes(trio: Cluster) -> None:
+def test_a_cluster_is_upgraded_one_node_at_a_time_under_writes(trio: Cluster) -> None:
     """Nothing is lost or doubled; what is new is refused, with a reason, until the last node is upgraded."""
     writers = [Writer(trio, number) for number in range(3)]
     try:
@@ -174,10 +174,10 @@ def test_a_node_that_was_downgraded_too_late_does_not_start_and_says_why(trio: C
     trio.settle()
 
 
-def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_group_that_went_on(
+def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
     trio: Cluster, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    """Both sides say which one to upgrade; the group goes on without it."""
+    """Both sides say which one to upgrade; the cluster goes on without it."""
     for number in range(3):
         become(trio, number, NEW)
     eventually(lambda: uses(trio, NEW[1]), "the group uses the new protocol", DEADLINE)

@@ -53,11 +53,11 @@ class Ranked(simulation.Simulation):
         self.priorities = priorities or [chance.choice([0, 1, 1, 2, 3]) for _ in self.machines]
         self.handovers: list[tuple[float, str]] = []
 
-    def handed_over(self, leader: str, heir: str) -> None:
+    def handed_over(self, leader: str, successor: str) -> None:
         """Check that the successor's priority is higher than the leader's rank, and record the transfer."""
-        if self.machine_at(heir).config.priority <= self.machine_at(leader).rank:
-            raise Violation(f"{leader} hands over to {heir}, whose priority is not higher")
-        self.handovers.append((self.world.now, heir))
+        if self.machine_at(successor).config.priority <= self.machine_at(leader).rank:
+            raise Violation(f"{leader} hands over to {successor}, whose priority is not higher")
+        self.handovers.append((self.world.now, successor))
 
     def best_leads(self) -> bool:
         """Return whether no running voter has a higher rank than the leader."""
@@ -81,9 +81,9 @@ def ranked(scenario: Scenario, priorities: Sequence[int] | None = None) -> Itera
     """Yield a simulation that has not begun."""
     hand_over: Callable[..., None] = preference.Preference._hand_over
 
-    def watched(own: preference.Preference, heir: str, term: int) -> None:
-        made.handed_over(own._config.address, heir)
-        hand_over(own, heir, term)
+    def watched(own: preference.Preference, successor: str, term: int) -> None:
+        made.handed_over(own._config.address, successor)
+        hand_over(own, successor, term)
 
     with (
         mock.patch.multiple(

@@ -30,7 +30,7 @@ LEAST = 0.4
 
 @contextmanager
 def apart(folder: Path, trips: dict[str, float], *, fixed: bool = False) -> Iterator[Simulation]:
-    """A group whose members are that far from a common point; ``trips`` are round trips in seconds."""
+    """A cluster whose members are that far from a common point; ``trips`` are round trips in seconds."""
     with Simulation(trips, folder, seed=1, protocols=(2, 2), fixed_timeout=fixed) as simulation:
         restore(simulation, trips)
         yield simulation

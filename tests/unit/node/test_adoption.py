@@ -1,4 +1,4 @@
-"""A group of one continues with a file that took the place of its own."""
+"""A cluster of one continues with a file that took the place of its own."""
 
 from __future__ import annotations
 

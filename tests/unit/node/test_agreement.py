@@ -116,7 +116,7 @@ def test_another_last_digit_is_told_where_nobody_asks_for_it(uses: str) -> None:
 
 
 @pytest.mark.parametrize("whose", ["here", "there"])
-def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -> None:
+def test_another_last_digit_is_refused_where_the_cluster_asks_for_it(whose: str) -> None:
     """Also where only one of the two has seen it: both come to the same verdict."""
     there = {**HERE, "mathematics": HERE["mathematics"].replace(" sin:", " sin:0")}
     here = dict(HERE)
@@ -129,7 +129,7 @@ def test_another_last_digit_is_refused_where_the_group_asks_for_it(whose: str) -
     )
 
 
-def test_another_local_time_is_refused_only_where_the_group_asks_for_it() -> None:
+def test_another_local_time_is_refused_only_where_the_cluster_asks_for_it() -> None:
     there = {**HERE, "tz": "Mars", "local time": "other"}
     what = f"uses 'localtime', which is 'Mars' on b:1, {HERE['tz']!r} on a:1"
     assert compared(there) == [Mismatch(f"set the same TIME_ZONE, or TZ, on both, before a write {what}")]
@@ -192,7 +192,7 @@ def test_a_refusal_fits_into_the_answer_to_the_other_side() -> None:
     assert max(len(each.text) for each in found) <= 300
 
 
-def test_what_the_group_uses_is_told_as_it_is_now() -> None:
+def test_what_the_cluster_uses_is_told_as_it_is_now() -> None:
     uses = frozenset({"sin"})
     facts = Facts({"sqlite": "3.50"}, {"uses": lambda: " ".join(sorted(uses))})
     assert dict(facts) == {"sqlite": "3.50", "uses": "sin"}

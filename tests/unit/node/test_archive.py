@@ -303,7 +303,7 @@ def test_a_full_folder_is_not_listed_again_for_each_segment(
     assert store.most_listed < 6
 
 
-def test_a_group_without_an_archive_asks_for_one(member: Member, store: MemoryStore, clock: Clock) -> None:
+def test_a_cluster_without_an_archive_asks_for_one(member: Member, store: MemoryStore, clock: Clock) -> None:
     """Again after an interval, since the entry may be lost; nothing is shipped before it is applied."""
     member.archive = None
     member.log.add(3)
@@ -436,7 +436,7 @@ def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, stor
 
 
 def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, clock: Clock) -> None:
-    """One that was deposed, and has yet to learn of it, does not take what the next one wrote for another group's."""
+    """One that was deposed, and has yet to learn of it, does not take what the next one wrote for another cluster's."""
     member.log.add(10)
     member.archiver.tick(Tick(member.view, {}))
     member.jobs.pop(0)()
@@ -612,7 +612,7 @@ class TestEntriesThatOnlyOthersHave:
     def test_are_refused_when_they_are_not_what_was_asked_for(
         self, leader: Member, store: MemoryStore, entries: list[Any]
     ) -> None:
-        """What cannot be the group's log does not get into the archive."""
+        """What cannot be the cluster's log does not get into the archive."""
         leader.hear("one", [6, 30], 1.0)
         leader.tick()
         with pytest.raises(ValueError, match="entries"):

@@ -76,7 +76,7 @@ def test_log_time_goes_on_from_the_newest_entry_as_fast_as_time_passes() -> None
     assert of_the_leader.now() == 72_500
 
 
-def test_the_log_time_of_a_new_group_begins_at_nothing_however_long_its_machine_is_up() -> None:
+def test_the_log_time_of_a_new_cluster_begins_at_nothing_however_long_its_machine_is_up() -> None:
     assert Log().time().now() == 0
 
 

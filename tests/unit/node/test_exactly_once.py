@@ -1,4 +1,4 @@
-"""How a process numbers its requests, and what it lets the group forget."""
+"""How a process numbers its requests, and what it lets the cluster forget."""
 
 from __future__ import annotations
 

@@ -247,7 +247,7 @@ def test_a_followers_request_enters_the_log_through_the_leader() -> None:
     assert cluster.payloads() == [[b"from n2"]]
 
 
-def test_an_entry_tells_its_leaders_clock_only_once_the_group_uses_the_protocol_for_it() -> None:
+def test_an_entry_tells_its_leaders_clock_only_once_the_cluster_uses_the_protocol_for_it() -> None:
     """A member of the version before takes an entry for damaged that has more than three parts."""
     cluster = Cluster()
     cluster.elect("n1")

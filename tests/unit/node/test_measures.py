@@ -1,4 +1,4 @@
-"""What a node tells of its own life, of the room on its disk, and of the group's last backup."""
+"""What a node tells of its own life, of the room on its disk, and of the cluster's last backup."""
 
 from __future__ import annotations
 

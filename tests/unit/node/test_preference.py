@@ -1,4 +1,4 @@
-"""When a leader hands over to a voter with a higher priority, and which zones a group cannot lose."""
+"""When a leader hands over to a voter with a higher priority, and which zones a cluster cannot lose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a group uses the next version of the protocol: all its members speak it, and the leader hears all of them."""
+"""When a cluster uses the next version of the protocol: all its members speak it, and the leader hears all of them."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_only_a_leader_that_is_established_raises_it(role: str, established: boo
     assert leader.tick(role, established=established) == []
 
 
-def test_a_group_of_one_uses_what_it_speaks() -> None:
+def test_a_cluster_of_one_uses_what_it_speaks() -> None:
     assert Leader(members=("a:1",)).tick() == [2]
 
 

@@ -99,7 +99,7 @@ def test_a_host_that_stops_while_it_asks_has_learnt_nothing(tmp_path: Path, boot
     assert not node.readable
 
 
-def test_after_a_kill_a_member_of_several_is_read_at_once_and_a_group_of_one_when_its_log_is_applied(
+def test_after_a_kill_a_member_of_several_is_read_at_once_and_a_cluster_of_one_when_its_log_is_applied(
     tmp_path: Path, boot: list[str]
 ) -> None:
     """The system keeps what a killed process wrote; but a disk may be a copy, and one alone waits for nobody."""

@@ -99,7 +99,7 @@ def test_the_answers_of_a_node_that_applies_nothing_are_bounded_and_the_oldest_a
 
 
 def test_an_index_that_went_back_is_believed() -> None:
-    """A group that was restored counts anew; a high index of before must not stand in the way for ever."""
+    """A cluster that was restored counts anew; a high index of before must not stand in the way for ever."""
     node = Node()
     node.asks()
     node.hears(1000)

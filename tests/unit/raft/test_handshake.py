@@ -90,7 +90,7 @@ def test_two_members_meet_if_they_have_a_secret_in_common(
 
 
 def test_a_second_secret_is_no_way_in_without_one() -> None:
-    """Neither nothing, nor the public key of a group without a secret, nor garbage is taken for it."""
+    """Neither nothing, nor the public key of a cluster without a secret, nor garbage is taken for it."""
     for also in (None, b"", b"x" * 32, "x" * 32, [b"x" * 32], 7):
         acceptor = Handshake(identity(LOW, second_secret=NEW))
         acceptor.receive(Handshake(identity(HIGH), dial=LOW).start())
@@ -177,7 +177,7 @@ def test_a_wrong_hello_is_refused_with_its_reason(hello: dict[str, Any], text: s
 
 
 def test_who_knows_the_secret_may_ask_to_be_a_member_and_who_has_a_certificate_may_not() -> None:
-    """An authority may have signed for others than this group's members."""
+    """An authority may have signed for others than this cluster's members."""
     stranger = "127.0.0.1:9999"
     dialer, acceptor = Handshake(identity(stranger), dial=LOW), Handshake(identity(LOW))
     shake(dialer, acceptor)
@@ -232,8 +232,8 @@ def test_only_a_dialled_member_that_has_proven_itself_can_announce_a_removal(
     assert not isinstance(caught.value, NotMember)
 
 
-def test_a_log_that_knows_of_nothing_meets_a_group_under_another_id() -> None:
-    """It may have been told other initial members than the group had: what passes then is about members alone."""
+def test_a_log_that_knows_of_nothing_meets_a_cluster_under_another_id() -> None:
+    """It may have been told other initial members than the cluster had: what passes then is about members alone."""
     fresh, old = identity(HIGH, cluster=b"d" * 16, fresh=True, member=b"1" * 16), identity(LOW, member=b"2" * 16)
     dialer, acceptor = Handshake(fresh, dial=LOW), Handshake(old)
     shake(dialer, acceptor)
