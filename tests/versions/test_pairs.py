@@ -27,7 +27,7 @@ INTERPRETER = (
     "tests/unit/django/test_base.py",
     "tests/unit/dbapi/test_conformance.py",
     "tests/unit/raft/test_thread.py",
-    "tests/cluster/test_users.py",
+    "tests/cluster/test_unix_users.py",
 )
 # The translations use Django's private API, and the other tests run on the oldest series.
 TRANSLATIONS = ("tests/queries/test_generator.py::test_random_queries_give_the_answers_of_postgresql",)

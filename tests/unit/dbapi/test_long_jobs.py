@@ -25,7 +25,7 @@ from tests.support.nodes import eventually
 from tests.support.row_locks import ignored_locks, prefer_the_lease
 from tests.support.shortages import NO_THREAD, fails_once
 
-from .test_chores import VISIT, BusySite
+from .test_long_transactions import VISIT, BusySite
 from .test_read_committed import FIRST, MANY, SECOND
 
 pytestmark = pytest.mark.slow
