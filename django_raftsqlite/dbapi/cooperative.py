@@ -214,7 +214,7 @@ class CooperativeTransaction(Transaction):
                 return run.outcome
 
     def _dry_run(self, session: WriteSession, statement: Statement, *, all_rows: bool = False) -> Result:
-        """Run a statement in the dry run. A large one locks single rows if it may meet others' locks."""
+        """Run a statement speculatively. A large one locks single rows if it may meet others' locks."""
         tables = [""] if all_rows else self._locks.contended
         if not tables or not traits(statement.sql).dml:
             return session.execute(statement)
@@ -336,7 +336,7 @@ class CooperativeTransaction(Transaction):
             session.rollback()
 
     def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
-        """Undo the transaction in the dry run, and commit ``writes`` on the same base. Return whether that is certain."""
+        """Undo the transaction's dry run, and commit ``writes`` on the same base. Return whether that is certain."""
         statements = [Statement(*each, *self._time_and_seed()) for each in writes]
         access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         base, deadline = session.base, monotonic() + self._timeout

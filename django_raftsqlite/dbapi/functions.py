@@ -190,7 +190,7 @@ class Functions:
     # ---- statements on the speculative connection, and in the log
 
     def reader_only(self, sql: str) -> str | None:
-        """Return why a read must run on this Connection's own readers, or None if the read may also run in the dry run.
+        """Return why a read must run on this Connection's own readers, or None if the host may also run it.
 
         For example, the read may call a function that the speculative connection lacks.
         """
@@ -205,7 +205,7 @@ class Functions:
         return None
 
     def check_locked_read(self, sql: str) -> None:
-        """Raise NotSupportedError if a read cannot run in the dry run, as it must once the transaction has the lease."""
+        """Raise NotSupportedError if the host cannot run a read, as it must once the transaction has the lease."""
         why = self.reader_only(sql)
         if why is not None:
             raise NotSupportedError(

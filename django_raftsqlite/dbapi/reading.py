@@ -447,7 +447,7 @@ class Readers:
         return reader
 
     def schema(self) -> Schema:
-        """Return this process's cached view of the schema, which decides whether a write needs a dry run in the dry run."""
+        """Return this process's cached view of the schema, which decides whether a write needs a dry run."""
         with self.lock:  # The services call this without the lock, while another thread may be draining a stream.
             return self._pool.schema.get(lambda: self.idle().connection)
 

@@ -63,7 +63,7 @@ class Phase(Enum):
     SNAPSHOT = auto()
     """The transaction reads from a snapshot of this node's file."""
     HAS_WRITE_LOCK = auto()
-    """The transaction runs in the dry run. If the host has revoked the lock, the next statement finds that out."""
+    """The transaction runs speculatively. If the host has revoked the lock, the next statement finds that out."""
     YIELDED = auto()
     """The transaction has ended the write lock, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
@@ -301,7 +301,7 @@ class Transaction(ABC):
         return self._script.read(Statement(sql, parameters, *self._time_and_seed(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
-        """Record a read that the dry run could not repeat, so that any later revalidation fails with the reason ``why``."""
+        """Record a read that the host could not repeat, so that a later revalidation fails with the reason ``why``."""
         self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:
@@ -488,7 +488,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
-        """Run statements in the dry run, and return their outcomes. Raise RowLocked if one of them must wait."""
+        """Run statements speculatively, and return their outcomes. Raise RowLocked if one of them must wait."""
 
     def _check_lineage(self, lineage: bytes) -> None:
         """Raise TransactionConflict if the database was restored while the transaction was open.
@@ -561,7 +561,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
-        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if it needs the dry run."""
+        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if the host must run it."""
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         self._script.add(step)

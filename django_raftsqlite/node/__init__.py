@@ -48,7 +48,7 @@ The parts follow in import order: a part may import only from its own list item 
 - ``messages/``: all messages between members.
 - ``api``: the configuration, and the protocols that the layers above and these folders use.
   ``events``: the events that a node delivers to the application.
-  ``interfaces``: ``Part``, through which the node calls its parts, and ``Host``, through which they call it.
+  ``interfaces``: ``NodePart``, through which the node calls its parts, and ``Host``, through which they call it.
   ``protocol``: the protocol versions, and how the cluster agrees on one.
   ``requests``: write requests, and the table of pending ones.
   ``threads``: helpers for waiting across threads, and for background work.

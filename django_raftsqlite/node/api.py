@@ -334,7 +334,7 @@ class _Session(Protocol):
         """
 
     def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        """Run a transaction's earlier statements again in the dry run, and return the result or error of each.
+        """Run a transaction's earlier statements again, and return the result or error of each.
 
         Raises Moved, LeaseLost or HostLost.
         """
@@ -629,7 +629,7 @@ class BackendSession(_Session, Protocol):
     """
 
     def seal(self) -> None:
-        """End the transaction's statements and release the dry run, but keep the write lease until COMMIT or ROLLBACK.
+        """End the transaction's statements and free SQLite's writer, but keep the write lease until it ends.
 
         A parted or fenced transaction calls this, and the next one waits for its outcome. Raises like :meth:`commit`
         if a deferred foreign key is violated, or if the lease is lost.

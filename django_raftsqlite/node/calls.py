@@ -303,7 +303,7 @@ class Calls:
         return self.begin_turn(write_lock, pragmas, timeout=timeout)
 
     def begin_turn(self, write_lock: WriteLock, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """Wait until ``write_lock`` holds the write lease, and return a session that runs the transaction in the dry run.
+        """Wait until ``write_lock`` holds the write lease, and return a session that runs the transaction.
 
         The transaction may belong to this process or to an attached one. ``write_lock`` must not have been queued
         yet.
@@ -356,7 +356,7 @@ class Calls:
                     time.sleep(RETRY_SECONDS)
 
     def left_for_writer(self) -> Callable[[], float]:
-        """Start the timeout for a session's wait for the dry run. Return a function that gives the remaining seconds."""
+        """Start the timeout for a session's wait for SQLite's writer. Return a function for the remaining seconds."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
     def _not_granted(self, write_lock: WriteLock) -> Error:

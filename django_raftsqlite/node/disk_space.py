@@ -16,7 +16,7 @@ from ..sqlite.cleanup import Cleanup, cleanup_in
 from ..sqlite.entry import Item, ItemKind, without_seen
 from ..sqlite.file.database_file import DatabaseFile
 from ..sqlite.replay.parts import PART_BYTES, decode_part, decode_parted
-from .interfaces import Part, Tick
+from .interfaces import NodePart, Tick
 
 if TYPE_CHECKING:
     from .apply.applier import Applier
@@ -100,7 +100,7 @@ class Budget(NamedTuple):
         return max(self.spare + self.reusable, 0) if self.margin >= 0 else 0
 
 
-class DiskSpace(Part):
+class DiskSpace(NodePart):
     """The part of a node that tracks the members' disk space, so that the leader can refuse writes that do not fit.
 
     The object also measures this node's disk, and limits the sizes of the WAL and the Raft log to suit the free

@@ -273,7 +273,7 @@ class RequestSender:
             return outcome
 
     def _seal(self, session: BackendSession) -> bool:
-        """Make a session release the dry run before anything is sent. Return False if the host is lost."""
+        """Make a session free SQLite's writer before anything is sent. Return False if the host is lost."""
         try:
             session.seal()
         except HostLost:

@@ -55,7 +55,7 @@ from .integrity.note import FileNote
 from .integrity.startup_comparison import ORDER_INTERVAL_SECONDS, StartupComparison
 from .integrity.suspect import FileHealth
 from .integrity.verification import Verification
-from .interfaces import Part, Tick
+from .interfaces import NodePart, Tick
 from .log.archive import Archiver
 from .log.archive_fetch import EntryFetcher
 from .log.retention import Maintenance
@@ -108,7 +108,7 @@ STOP_TIMEOUT_SECONDS = 5.0
 OBSERVER_TIMEOUT_SECONDS = 2.0
 
 
-class _Periodic(Part):
+class _Periodic(NodePart):
     """Periodic work of the node itself, which involves several parts."""
 
     def __init__(self, work: Callable[[Tick], object]) -> None:
@@ -316,7 +316,7 @@ class HostedNode(Calls):
         self._note.begin()
         machine.file.observe_checkpoints(self._note.written_back)
 
-    def _parts_in_order(self) -> Iterator[Part | None]:
+    def _parts_in_order(self) -> Iterator[NodePart | None]:
         """Yield the parts in the order in which they tick, and None for each that is not configured."""
         yield _Periodic(lambda _: self._deadline_clock.tick(busy=self._busy.anywhere() is not None))
         yield _Periodic(self._tick_preference)

@@ -27,7 +27,7 @@ class Tick(NamedTuple):
     reports: Mapping[str, MemberReport]
 
 
-class Part:
+class NodePart:
     """A component of a hosted node, which the loop thread calls. It gets the messages that begin with ``prefix``."""
 
     prefix: str | None = None

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
-from .interfaces import Host, Part, RaftPort, Tick
+from .interfaces import Host, NodePart, RaftPort, Tick
 from .messages.members import MemberReport
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from .cluster.member_reports import MemberReports
 
 
-class Protocol(Part):
+class Protocol(NodePart):
     """The component that tracks the cluster's protocol version, and raises it when all members support a newer one.
 
     No member uses a version's features (kinds of log entries, kinds of messages, fields) before a log entry has

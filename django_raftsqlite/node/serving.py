@@ -16,7 +16,7 @@ from .cluster.leader_client import LeaderClient
 from .integrity.note import FileNote
 from .integrity.read_gate import ReadGate
 from .integrity.start_gate import StartGate, election_seconds, is_receiving
-from .interfaces import Host, Part, Tick
+from .interfaces import Host, NodePart, Tick
 from .telemetry.clocks import DeadlineClock
 
 NEW = (
@@ -37,7 +37,7 @@ class Outage(NamedTuple):
     quorum: bool
 
 
-class Serving(Part):
+class Serving(NodePart):
     """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
     =================================  ===============================  =============================================

@@ -1,4 +1,4 @@
-"""Members hosted by short-lived processes: they leave leading to others, but a cluster of them alone gets a leader."""
+"""Members in short-lived processes leave leading to others, but a cluster of them alone gets a leader."""
 
 from __future__ import annotations
 

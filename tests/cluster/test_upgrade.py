@@ -1,4 +1,4 @@
-"""Members of different versions in one cluster: upgraded one by one under writes, and refused where that cannot be."""
+"""Members of different versions in one cluster: upgraded one by one under writes, or else refused."""
 
 from __future__ import annotations
 

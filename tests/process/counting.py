@@ -15,7 +15,7 @@ TIMEOUT_SECONDS = 1.0
 """The timeout, in seconds, after which a number that could not be sent is dropped."""
 EVERY = 0.01
 TRIED = 7
-"""The interval, in numbers, between writes that need a dry run in the dry run, each in a separate transaction."""
+"""The interval, in numbers, between writes that need a dry run, each in a separate transaction."""
 
 PLAIN = "UPDATE ledger_account SET balance = %s WHERE name = %s"
 SELECTING = "UPDATE ledger_account SET balance = (SELECT %s) WHERE name = %s"

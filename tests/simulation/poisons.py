@@ -172,7 +172,7 @@ class Poisons:
             self._world.after(OPERATOR_EVERY, lambda: self._operate(request))
 
     def moved(self, abort_record: AbortRecord) -> None:
-        """Handle a new abort record in a leader's log: this is the worst moment to inject a fault or to free disk space."""
+        """Handle a new abort record in a leader's log: the worst moment to inject a fault or to free disk space."""
         if abort_record in self._abort_records:
             return
         self._abort_records.add(abort_record)

@@ -141,7 +141,7 @@ class WriteSet:
         return hashes
 
     def complete(self, committed: CommittedState | None) -> dict[str, int]:
-        """Prepare what has run in the dry run for a replay on another state. Return the highest ids that it got there."""
+        """Prepare what the host has run for a replay on another state. Return the highest ids that it got there."""
         unpinned = set()
         for write in self.writes:
             if committed is not None and not _is_checked(write):
@@ -207,7 +207,7 @@ class WriteSet:
                 write.ran = None
 
     def statements(self, *, as_run: bool) -> list[Statement]:
-        """Return the statements for COMMIT. Under the write lease, they must be exactly ``as_run`` in the dry run."""
+        """Return the statements for COMMIT. Under the write lease, they must be exactly ``as_run`` by the host."""
         return [each for write in self.writes for each in ([write.ran] if as_run and write.ran else write.replayed())]
 
     def parents(self) -> list[RowLock]:

@@ -23,7 +23,7 @@ from ...sqlite.tables import read_base, read_place
 from ...sqlite.text import folded, target_table, traits
 
 LIMIT_SECONDS = 0.025
-"""The time after which a SELECT starts over in the dry run, where the host sees it and can let writers pass."""
+"""The time after which a SELECT starts over on the speculative connection, where the host can let writers pass."""
 SLOW_SECONDS = 10.0
 """The time for which that SELECT then goes straight to the speculative connection."""
 _LONGEST_SQL = 20_000
@@ -67,7 +67,7 @@ class LocalReads:
         return select if select.on_host_until < inf and select.words.isdisjoint(_words_of(self._written)) else None
 
     def read(self, statement: Statement, base: Base) -> Result | None:
-        """Return the result that a SELECT has in a session with this base, or None if the dry run must give it."""
+        """Return the result that a SELECT has in a session with this base, or None if the host must give it."""
         if (select := self.candidate(statement.sql)) is None or monotonic() < select.on_host_until:
             return None
         try:

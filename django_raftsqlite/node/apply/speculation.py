@@ -91,11 +91,11 @@ class WriterArbiter:
         return self._write_lock
 
     def is_idle(self, write_lock: WriteLock) -> bool:
-        """Return whether the write lock's transaction is in the dry run, between two statements. Any thread."""
+        """Return whether the holder's dry run is open, and between two statements. Any thread."""
         return self._write_lock is write_lock and not write_lock.timer.busy
 
     def enter(self, write_lock: WriteLock, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
-        """Begin or restart a transaction in the dry run, and return the state on which the transaction is based.
+        """Begin or restart a transaction's dry run, and return the state on which the transaction is based.
 
         That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
         applier, or for a COMMIT that must be applied first. ``left()`` returns the seconds that remain for the wait.
@@ -128,7 +128,7 @@ class WriterArbiter:
                 write_lock.timer.end_work(replayed=0.0)
 
     def execute(self, write_lock: WriteLock, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
-        """Run statements in the dry run, and return the results and whether the transaction is still open.
+        """Run statements speculatively, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled the speculative
         connection back, and LeaseLost; in both cases, none of the transaction's changes remain on the speculative
@@ -192,7 +192,7 @@ class WriterArbiter:
     def leave(self, write_lock: WriteLock) -> None:
         """Roll the write lock's transaction back if it is open. Never raises. Call from the transaction's thread."""
         if self._write_lock is not write_lock:
-            return  # only this thread can put the lock in the dry run, and other threads may hold the mutex for long
+            return  # only this thread can begin this dry run, and other threads may hold the mutex for long
         with self._mutex:
             if self._write_lock is write_lock:
                 self._speculative.undo()
@@ -268,7 +268,7 @@ class WriterArbiter:
                 self._settled.notify_all()
 
     def reserve(self) -> bool:
-        """Reserve SQLite's writer for the applier if the dry run is idle, and return whether that succeeded. Never waits.
+        """Reserve SQLite's writer for the applier if it is idle, and return whether that succeeded. Never waits.
 
         After a success, no transaction can begin, and the caller must enter :meth:`apply`, which then need not wait.
         """
@@ -362,7 +362,7 @@ class WriterArbiter:
             raise
 
     def _stack(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
-        """Prepare the dry run for a new transaction on top of the pending COMMITs, and return the transaction's base.
+        """Prepare the dry run of a new transaction on top of the pending COMMITs, and return the transaction's base.
 
         The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
         wait until some of the COMMITs are applied.
@@ -434,7 +434,7 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
 
 
 class _Working:
-    """A context manager that reports a transaction's work in the dry run to its timer. Use under WriterArbiter's mutex.
+    """A context manager that reports a dry run's work to its timer. Use under WriterArbiter's mutex.
 
     Entering raises Moved or LeaseLost if the write lock's transaction is no longer on the speculative connection.
     This is a class rather than a generator because a class is faster, and every statement uses one.

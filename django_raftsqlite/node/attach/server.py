@@ -276,7 +276,7 @@ class _Connection:
         self._need_session().allow(LockTimeouts(*timeouts))
 
     def _seal(self) -> Any:
-        """End the transaction's statements and free the dry run, but keep the write lease for the commit.
+        """End the transaction's statements and free SQLite's writer, but keep the write lease for the commit.
 
         Return None on success, or an encoded error that leaves the transaction open: StatementError or Moved.
         """

@@ -15,7 +15,7 @@ from ...sqlite.entry import RequestId, decode_entry
 from ...sqlite.errors import MalformedEntry
 from ...sqlite.later_writes import LaterWrites
 from ...sqlite.replay.aborts import Abort, Cause, Work, decode_abort, encode_abort, verbs_in
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import MemberReport
 from ..status_types import AbortedStatus, UndecidedStatus
 
@@ -96,7 +96,7 @@ def blocked_entry_in(report: MemberReport) -> BlockedEntry | None:
     return blocked
 
 
-class Aborts(Part):
+class Aborts(NodePart):
     """This member's part in the abort protocol.
 
     Every member reports why it cannot apply an entry, and holds back an entry whose abort is proposed. The leader

@@ -16,7 +16,7 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...sqlite.entry import ItemKind, RequestId
 from ...sqlite.replay.wellformed import check_item
-from ..interfaces import Host, Part, RaftPort, Tick
+from ..interfaces import Host, NodePart, RaftPort, Tick
 from ..messages.locks import ANY_TABLE, Action
 from ..messages.members import (
     Barrier,
@@ -127,7 +127,7 @@ class LeaseClaim:
     deferred: int | None = None
 
 
-class LeaderClient(Part):
+class LeaderClient(NodePart):
     """The sender of this node's requests, lease claims and read barriers to the leader.
 
     While this node leads, the attribute ``leader`` serves the messages of all members, including this one. Requests

@@ -216,7 +216,7 @@ class LeaseQueue:
     # The transactions -------------------------------------------------------------------------------------
 
     def take(self, write_lock: WriteLock) -> None:
-        """Add a transaction's lock to the queue. The caller then waits on ``write_lock`` until it is granted or denied.
+        """Queue a transaction. The caller then waits on ``write_lock`` until it is granted or denied.
 
         Raises LeaseTimeout if the transaction would have to wait but asked not to (NOWAIT).
         """
@@ -303,7 +303,7 @@ class LeaseQueue:
             self._next()
 
     def end(self, write_lock: WriteLock, why: str) -> bool:
-        """End the holder's transaction permanently, in any state. Return False if the COMMIT is already being sent."""
+        """End a transaction permanently, in any state. Return False if the COMMIT is already being sent."""
         with self._mutex:
             if write_lock.committing:
                 return False
@@ -530,7 +530,7 @@ class LeaseQueue:
 def take_write_lock(
     lease_queue: LeaseQueue, write_lock: WriteLock, applied: Applied, left: Callable[[], float]
 ) -> int | WriteLockDenied | None:
-    """Queue the write lock, and wait until it is granted and this node has applied the log up to the grant's index.
+    """Queue for the write lock, and wait until it is granted and this node has applied the log up to the grant's index.
 
     If other nodes wait while this node is still catching up, they get the lease first, after
     :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets the write lock.

@@ -10,7 +10,7 @@ from typing import Protocol
 from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.members import ChangeRefused, Members, Role
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.members import ChangeAnswer, ChangeRequest, Message
 from ..threads import Latch
 
@@ -64,7 +64,7 @@ class _Pending:
     done: str
 
 
-class MemberChangeSender(Part):
+class MemberChangeSender(NodePart):
     """The component that sends membership changes to the leader, and carries them out while this node leads.
 
     The leader makes one change at a time. A request is resent until it succeeds, is refused permanently, or times

@@ -11,7 +11,7 @@ from typing import Protocol, runtime_checkable
 from ...common.clock import monotonic
 from ...raft.driver import RaftDriver
 from ..api import Discovery, Named
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..threads import Worker
 
 INTERVAL_SECONDS = 1.0
@@ -33,7 +33,7 @@ class FollowedCluster(Protocol):
         """
 
 
-class MemberLookup(Part):
+class MemberLookup(NodePart):
     """The periodic search for other nodes, for example in DNS, while this node waits to join a cluster.
 
     The result goes to the Raft driver, and may be wrong or incomplete. It is used to find a member that can admit

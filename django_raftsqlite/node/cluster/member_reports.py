@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..interfaces import Host, Part, RaftPort, Tick
+from ..interfaces import Host, NodePart, RaftPort, Tick
 from ..messages.locks import Wait
 from ..messages.members import MemberReport, ProgressReport
 from ..telemetry.clocks import Clocks
@@ -17,7 +17,7 @@ from .health import Health
 REPORT_INTERVAL_SECONDS = 0.5
 
 
-class MemberReports(Part):
+class MemberReports(NodePart):
     """The sender of this node's reports, and the store of the other members' reports. Owned by the loop thread.
 
     ``latest`` holds each member's last report, however old.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ..interfaces import Part, RaftPort
+from ..interfaces import NodePart, RaftPort
 from ..messages.members import Receipt
 from ..threads import Applied
 
@@ -29,7 +29,7 @@ class _Waiter:
     done: Callable[[bool], object]
 
 
-class Receipts(Part):
+class Receipts(NodePart):
     """The exchange of receipts: messages in which a member confirms how far it has applied the log.
 
     ``owed`` maps each member that has requested a receipt from this node to the log index in question. Owned by the

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from ...common.clock import monotonic
 from ...sqlite.lock_modes import describe_key
 from ..api import Ended
-from ..interfaces import Part, RaftPort
+from ..interfaces import NodePart, RaftPort
 from ..messages.locks import ID_LENGTH, Wait
 from ..messages.members import EndAnswer, EndCommand
 from ..rows.lock_client import LockClient
@@ -160,7 +160,7 @@ class EndRequest(Latch[EndResult]):
         self.awaited: set[str] = set()
 
 
-class EndRequests(Part):
+class EndRequests(NodePart):
     """The exchange of operators' requests to end a transaction, which go to all connected members.
 
     Owned by the loop thread.

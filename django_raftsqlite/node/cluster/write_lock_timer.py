@@ -16,7 +16,7 @@ PINNING_FACTOR = 20
 class WriteLockTimer:
     """The timers of one write lock. Only this class writes them, and any thread may read them.
 
-    Points in time are monotonic seconds. The transaction's thread reports its work:
+    Times are monotonic seconds. The transaction's thread reports its work:
 
     - ``timeouts`` has the policy and the time limits, and ``yields`` means that the write lock is about to end so.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.

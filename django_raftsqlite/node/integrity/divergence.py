@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..interfaces import Host, Part, RaftPort, Tick
+from ..interfaces import Host, NodePart, RaftPort, Tick
 from ..messages.members import DigestVote, MemberReport
 from .suspect import FileHealth
 
@@ -65,7 +65,7 @@ class Vote:
     answers: dict[str, bytes] = field(default_factory=dict)
 
 
-class Divergence(Part):
+class Divergence(NodePart):
     """The comparison of the members' states. If states differ, the leader holds a vote, and the majority is right.
 
     A digest covers the results of all earlier entries, so digests that differ once differ from then on, and a

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from ...common.clock import monotonic
-from ..interfaces import Host, Part, Tick
+from ..interfaces import Host, NodePart, Tick
 from .divergence import majority
 from .note import FileNote
 from .suspect import FileHealth
@@ -19,7 +19,7 @@ RESULT_TIMEOUT_SECONDS = 5.0
 """The time to wait for the remaining voters' hashes when this node's hash differs and no majority agrees yet."""
 
 
-class StartupComparison(Part):
+class StartupComparison(NodePart):
     """A check, by comparison with the other members, whether another program changed a killed node's database file.
 
     A missing -wal file shows that a program opened the file, but not whether the program wrote. Most such programs

@@ -16,7 +16,7 @@ from ...raft.driver import RaftDriver
 from ...sqlite.determinism.connections import SQLiteConnection
 from ...sqlite.file.content import Content, hash_content
 from ...sqlite.replay.machine import StateMachine
-from ..interfaces import Host, Part, Tick
+from ..interfaces import Host, NodePart, Tick
 from ..messages.members import WrongContent
 from ..threads import Stopped, Worker
 from .divergence import majority
@@ -27,7 +27,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 NICENESS = 10
 
 
-class Verification(Part):
+class Verification(NodePart):
     """The check that all members have the same rows: each member hashes its database, and the leader compares.
 
     A log entry starts the verification, so that all members hash the same state. :meth:`begin` is called on the apply

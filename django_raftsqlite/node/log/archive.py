@@ -21,7 +21,7 @@ from ..api import ArchiveConfig, ArchiveStore
 from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_history import parting
@@ -60,7 +60,7 @@ CLOSE_TIMEOUT_SECONDS = 2.0
 """The time that a stopping node waits for a running upload. An upload that outlasts this time is harmless."""
 
 
-class Archiver(Part):
+class Archiver(NodePart):
     """The part of a node that, while the node leads, uploads committed entries in files called segments.
 
     A new leader lists the segments in the storage, rereads the newest one, and continues after that segment. So no

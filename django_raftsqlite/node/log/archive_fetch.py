@@ -8,7 +8,7 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ..cluster.member_reports import MemberReports
-from ..interfaces import Part
+from ..interfaces import NodePart
 from ..messages.members import EntriesAnswer, EntriesRequest, MemberReport
 from .archive_segments import LogEntry
 
@@ -22,7 +22,7 @@ FETCH_TIMEOUT_SECONDS = 30.0
 """The time without any received entry after which a fetch is abandoned. This allows for a member's restart."""
 
 
-class EntryFetcher(Part):
+class EntryFetcher(NodePart):
     """The part of a node that fetches committed entries from other members, and answers such requests.
 
     A leader that installed a snapshot as a follower may lack entries that the previous leader had committed but not

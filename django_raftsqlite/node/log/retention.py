@@ -18,7 +18,7 @@ from ..apply.applier import Applier
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..integrity.suspect import FileHealth
-from ..interfaces import Host, Part, Tick
+from ..interfaces import Host, NodePart, Tick
 from ..messages.members import SnapshotMessage
 from ..threads import Stopped, Worker
 from .archive import Archiver
@@ -32,7 +32,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 """The prefix of the snapshot message types."""
 
 
-class Maintenance(Part):
+class Maintenance(NodePart):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
     While the database file is suspect, the log is not truncated and no copy is made. Entries that ``archiver`` has

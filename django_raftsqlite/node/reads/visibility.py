@@ -19,7 +19,7 @@ from ..apply.applier import Applier
 from ..attach.lease_page import PageWriter
 from ..cluster.member_reports import MemberReports
 from ..integrity.note import FileNote
-from ..interfaces import Host, Part, Tick
+from ..interfaces import Host, NodePart, Tick
 from ..messages.members import VisibleAnswer, VisibleRequest
 
 STALL_SECONDS = 0.05
@@ -38,7 +38,7 @@ class _Round:
     next_wanted: bool = False
 
 
-class Visibility(Part):
+class Visibility(NodePart):
     """The part that reports this node's visible index, and collects the other members' for reads that wait.
 
     Any thread may call :meth:`wait` and :meth:`may_pass`; a race on ``_stalled`` only changes when a read asks. All

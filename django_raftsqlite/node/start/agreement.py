@@ -18,7 +18,7 @@ from ...sqlite.determinism.capabilities import LOCAL_TIME
 from ...sqlite.determinism.stemmer import STEMMER
 from ...sqlite.replay.machine import StateMachine
 from ..api import NodeConfig
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from .facts import EXTENSIONS, READ_EXTENSIONS
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -36,7 +36,7 @@ _SHOWN = 3
 """The maximum number of options or functions that a message names. A handshake reply holds only 300 characters."""
 
 
-class Agreement(Part):
+class Agreement(NodePart):
     """A record of the C library functions that the cluster uses, and of the members that compute them differently.
 
     Such a function, ``sin()`` for example, can give other results on another machine. Once a write has used a

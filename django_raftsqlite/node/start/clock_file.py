@@ -12,7 +12,7 @@ from ...common.interruptions import raise_if_interruption
 from ...raft.driver import RaftDriver
 from ..api import NodeConfig
 from ..integrity.note import boot
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..telemetry.clocks import LogTime, is_log_time, uptime
 from ..threads import Worker
 
@@ -71,7 +71,7 @@ def host_time(folder: Path) -> int:
     return 0 if reading is None else reading.continued() or reading.time
 
 
-class ClockFile(Part):
+class ClockFile(NodePart):
     """The writer of the file that carries the log time over to the next hosting process.
 
     The new process starts its clock at the latest time that the previous process may have reached, so the log time

@@ -8,14 +8,14 @@ from ...common.clock import monotonic
 from ...raft.config import RaftView
 from ..apply.applier import Applier
 from ..cluster.lease import LeaseQueue
-from ..interfaces import Part, Tick
+from ..interfaces import NodePart, Tick
 from ..messages.locks import Wait
 from ..messages.members import MemberReport
 
 REMEMBERED = 1000
 
 
-class Delays(Part):
+class Delays(NodePart):
     """A record of who was in the way of other writers at each tick.
 
     A transaction is named by its id, and a request by the bytes of its id. The loop thread calls :meth:`tick`, and

@@ -232,7 +232,7 @@ class Admission:
         self._log.set_meta(_REMOVED, reason.encode())
 
     def initial_members(self) -> Members | None:
-        """Return the initial configuration if this node is a new member whose log has no configuration, or else None."""
+        """Return the initial configuration if this node is an initial member whose log has none, or else None."""
         if self._log.members.index or self.admitted_at or self.unrecognized or not self._config.peers:
             return None
         return Members.initial_members(self._config.peers)

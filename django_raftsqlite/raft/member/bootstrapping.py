@@ -11,7 +11,7 @@ from .admission import Admission
 
 
 class Bootstrapping:
-    """Keeps a new member with a lost disk from starting a second cluster, or from electing a member that lacks entries.
+    """Keeps an initial member with a lost disk from starting a second cluster, or electing one that lacks entries.
 
     An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The
     rules end when the log receives an entry. This object belongs to the loop thread.

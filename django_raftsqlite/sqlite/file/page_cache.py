@@ -96,7 +96,7 @@ class PageCache:
 
 
 class WriterCache:
-    """The cache of the dry run, or of the apply connection. The thread that uses the connection owns it.
+    """The cache of the speculative or the apply connection. The thread that uses the connection owns it.
 
     If the changed pages outgrow the cache, SQLite *spills* them to the WAL. A job whose rows are scattered would then
     write the same pages many times, and again at each return.

@@ -1,4 +1,4 @@
-"""The execution of one statement. Dry runs in the dry run and the replay of the log share this code, so results match."""
+"""The execution of one statement. Dry runs and the replay of the log share this code, so results match."""
 
 from __future__ import annotations
 

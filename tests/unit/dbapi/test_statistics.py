@@ -47,7 +47,7 @@ def test_a_transaction_takes_the_row_that_it_is_told(connection: dbapi.Connectio
 def test_rows_without_an_order_come_as_before_when_a_transaction_is_run_again(
     connect: Callable[..., dbapi.Connection], connection: dbapi.Connection, node: DirectNode
 ) -> None:
-    """On the dry run, and on a reader that was opened before the second ANALYZE and one opened since."""
+    """In a dry run, and on a reader that was opened before the second ANALYZE and one opened since."""
     connection.execute("SELECT 1 FROM job").fetchone()
     for sql in (OTHER_DATA, "ANALYZE"):
         connection.execute(sql)

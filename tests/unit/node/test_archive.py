@@ -436,7 +436,7 @@ def test_a_log_that_is_begun_anew_has_an_archive_of_its_own(member: Member, stor
 
 
 def test_two_leaders_at_once_do_no_harm(member: Member, store: MemoryStore, clock: Clock) -> None:
-    """One that was deposed, and has yet to learn of it, does not take what the next one wrote for another cluster's."""
+    """One that was deposed, and does not know, does not take what the next one wrote for another cluster's."""
     member.log.add(10)
     member.archiver.tick(Tick(member.view, {}))
     member.jobs.pop(0)()

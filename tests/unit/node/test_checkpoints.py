@@ -231,7 +231,7 @@ def test_a_reader_of_another_process_is_suspected_where_there_is_none_here(
 
 
 def test_nothing_waits_for_an_old_reader_again_and_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each attempt to empty the WAL takes the transaction at work off the dry run and makes writes wait."""
+    """Each attempt to empty the WAL rolls back the open dry run and makes writes wait."""
     attempts = []
     empty = rig.replica.machine.file.empty_wal
 

@@ -1,4 +1,4 @@
-"""When a cluster uses the next version of the protocol: all its members speak it, and the leader hears all of them."""
+"""When a cluster uses the next version of the protocol: all its members speak it, and the leader hears them."""
 
 from __future__ import annotations
 

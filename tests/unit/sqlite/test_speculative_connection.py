@@ -180,7 +180,7 @@ def test_counters_start_anew(speculative: SpeculativeConnection) -> None:
 def test_rolled_back_speculation_teaches_nobody_anything(
     replica: Replica, speculative: SpeculativeConnection
 ) -> None:
-    """ANALYZE stays in the memory of the connection that ran it: not apply's, and not the dry run's next transaction."""
+    """ANALYZE stays in the memory of the connection that ran it: not apply's, and not the next dry run's."""
     replica.done("CREATE TABLE s(a, b, c)", "CREATE INDEX ia ON s(a)", "CREATE INDEX ib ON s(b)")
     replica.done(
         "INSERT INTO s WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT 2000)"
