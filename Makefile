@@ -117,9 +117,9 @@ interruptions: $(INSTALLED)  ## A signal's exception at random points of the pac
 
 ORACLE = $(BIN)/python -m tests.oracle $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),2000) --start $(or $(START),0)) $(if $(COMPATIBILITY),--compatibility)
 
-oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, then of busy ones, compared with PostgreSQL: SEEDS=2000 START=0 COMPATIBILITY=1, or SEED=17.
-	$(ORACLE)
-	$(ORACLE) --busy
+oracle: $(INSTALLED)  ## Random interleavings of transactions at READ COMMITTED, then of busy ones, compared with PostgreSQL: SEEDS=2000 START=0 COMPATIBILITY=1 CROWD=1, or SEED=17.
+	$(ORACLE) $(if $(CROWD),--crowd)
+	$(if $(CROWD),,$(ORACLE) --busy)
 
 QUERIES = $(BIN)/python -m tests.queries $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50000) --start $(or $(START),0)) $(if $(ONLY),--only $(ONLY)) $(if $(COSTS),--costs)
 

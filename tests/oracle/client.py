@@ -22,6 +22,7 @@ from django.db import Error, IntegrityError, connection, transaction
 from django_raftsqlite import LeaseTimeout, TransactionConflict
 from django_raftsqlite.dbapi.locking.owner import RowLocks
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
+from django_raftsqlite.sqlite import lock_modes
 from tests.support.row_locks import ask_manager
 
 DEADLOCK = "deadlock"
@@ -135,6 +136,22 @@ class Client:
         connection.ensure_connection()
         return ask_manager(connection.connection.node.backend(), graph)
 
+    def locks_of_waiters(self) -> list[str]:
+        """Return PostgreSQL's statements that take the locks of all waiters, if this process hosts the leader."""
+
+        def held(manager: Any) -> Any:
+            tables = (each for holder in manager._holders.values() if holder.call for each in holder.held.items())
+            return [(table, *lock) for table, locks in tables for lock in locks.items()]
+
+        connection.ensure_connection()
+        label = "SELECT coalesce(max(label), -1) FROM {} WHERE id = {}"
+        return [
+            f"SELECT FROM {table} WHERE label = {self.query(label.format(table, key))} "
+            f"FOR {'NO KEY UPDATE' if mode & lock_modes.LOCKED else 'KEY SHARE'} SKIP LOCKED"
+            for table, key, mode in ask_manager(connection.connection.node.backend(), held)
+            if table in ("oracle_order", "oracle_product", "oracle_customer")
+        ]
+
     def run(self, seed: int, number: int, imitations: tuple[Imitation, ...], busy: bool) -> Report:
         """Run a program, and return the last report."""
         from .operations import program
@@ -242,8 +259,8 @@ class Client:
     def _pause(self, sql: str) -> None:
         self._pipe.send(self._report(sql))
         error, _latest.ran_at = self._pipe.recv(), time.monotonic()
-        if error in (DEADLOCK, LOCKED):
-            raise TransactionConflict("deadlock detected") if error == DEADLOCK else LeaseTimeout()
+        if error == DEADLOCK:
+            raise TransactionConflict("deadlock detected")
 
     def _report(self, sql: str) -> Report:
         self._take_messages()

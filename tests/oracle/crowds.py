@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from .client import DEADLOCK, LOCKED, Imitation
+from .client import Imitation
 from .databases import CLIENTS, Postgresql
 from .differences import Unexplained
-from .schedules import Step, Trace
+from .schedules import Trace
 
 Order = list[tuple[int, str]]
 """The step and the client of each statement."""
-ATTEMPTS = 30
+ATTEMPTS = 12
 IMITATIONS = (
     Imitation.DEADLOCK_ENDS_ALL,
     Imitation.ORPHAN_FAILS_AT_ONCE,
@@ -61,19 +61,12 @@ def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tup
     try:
         for agreed, (place, name) in enumerate(order):
             step = ours.steps[place]
-            if postgresql.run_alone(name, _imposed_error(step, name)) != step.reports[name]:
+            obstacles = step.obstacles if name == step.client else ()
+            if postgresql.run_alone(name, is_victim=name in step.victims, obstacles=obstacles) != step.reports[name]:
                 return agreed, f"here:       {name} {step.reports[name]}\n  PostgreSQL: {name} {reports[name]}"
     finally:
         for name in reports:
             while reports[name].verb:
-                postgresql.run_alone(name, DEADLOCK)
+                postgresql.run_alone(name, is_victim=True)
     (rows,) = postgresql.ask("A", "all_rows")
     return (len(order) + 1, "") if rows == ours.rows else (len(order), f"here: {ours.rows}\n  PostgreSQL: {rows}")
-
-
-def _imposed_error(step: Step, name: str) -> str | None:
-    """Return a statement's error if waiters have caused that, since nobody waits in the repetition."""
-    answers = step.reports[name].answers
-    if step.waiting and LOCKED in answers and "nowait" in step.running[name]:
-        return LOCKED
-    return DEADLOCK if step.waiting and DEADLOCK in answers else None

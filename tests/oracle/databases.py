@@ -6,7 +6,7 @@ import multiprocessing
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
-from .client import RESTART, RETRY, Imitation, Report, serve
+from .client import DEADLOCK, RESTART, RETRY, Imitation, Report, serve
 
 CLIENTS = "ABCDE"
 MORE_CLIENTS = "abcdefghijklmnopqrstuvwxy"
@@ -170,12 +170,15 @@ class Postgresql(Database):
                 self._sessions[name].resume()
         return dict(sorted(reports.items()))
 
-    def run_alone(self, client: str, error: str | None) -> Report:
-        """Run a client's next statement, or let it fail with an ``error``. It fails too if it has to wait."""
-        self._pipes[client].send(error)
-        if not self._settle([client]):
-            self._cancel(client)
-            self.reports[client] = self._pipes[client].recv()
+    def run_alone(self, client: str, *, is_victim: bool, obstacles: Sequence[str] = ()) -> Report:
+        """Run a client's next statement while the ``obstacles`` lock rows. It fails if it has to wait."""
+        with self._observer.transaction() if obstacles else nullcontext():
+            for sql in obstacles:
+                self._observer.execute(sql)
+            self._pipes[client].send(DEADLOCK if is_victim else None)
+            if not self._settle([client]):
+                self._cancel(client)
+                self.reports[client] = self._pipes[client].recv()
         return self.reports[client]
 
     def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str]) -> bool:

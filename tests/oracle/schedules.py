@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from .client import DEADLOCK, Imitation, Report
-from .databases import CLIENTS, Database
+from .databases import CLIENTS, OBSERVERS, Database
 
 
 @dataclass(frozen=True)
@@ -22,6 +22,7 @@ class Step:
     client: str
     reports: dict[str, Report]
     running: dict[str, str] = field(compare=False)
+    obstacles: Sequence[str] = field(compare=False)  # in a crowd: the waiters' locks, for NOWAIT and SKIP LOCKED
 
     @property
     def waiting(self) -> list[str]:
@@ -75,8 +76,10 @@ def run_schedule(
             client = random.choice(ready)
             running = {name: reports[name].sql for name in (*waiting, client)}
             order, preferred = ((each or {}).get(len(steps), ()) for each in (orders, victims))
+            never_waits = database.crowd and re.match("SELECT.*for update (nowait|skip locked)", running[client])
+            obstacles = max(database.ask(OBSERVERS, "locks_of_waiters")) if never_waits else ()
             ended = database.step(client, order if set(order) == set(waiting) else waiting, preferred)
-            steps.append(Step(client, ended, running))
+            steps.append(Step(client, ended, running, obstacles))
             waiting = [name for name in running if name not in ended]
         assert not waiting, f"{waiting} still wait, although all other transactions have ended"
         rows, *others = database.ask("ACD", "all_rows")
