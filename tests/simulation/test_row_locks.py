@@ -388,6 +388,17 @@ def test_a_long_job_lets_others_pass_during_an_upgrade_and_commits_after_it():
         assert len(cluster.end(job).result) == 30
 
 
+def test_a_job_that_yields_during_an_upgrade_fails_if_the_rows_that_its_lock_guards_have_changed():
+    with scripted(upgrade=True) as cluster:
+        cluster.second.restart_upgraded()
+        cluster.let_pass(3.0)
+        steps = LOCK_FIRST, "SELECT count(*) FROM created", 3.5, SECOND, 2.0, CREATE
+        job = cluster.begin(cluster.second, atomic(cluster, *steps), cluster.guest(cluster.second))
+        cluster.let_pass(4.0)
+        assert cluster.do(cluster.third, atomic(cluster, LOCK_FIRST, CREATE)).seconds < 0.5
+        assert isinstance(cluster.end(job).result, TransactionConflict)
+
+
 def test_nowait_gives_up_after_timeout_if_another_transaction_keeps_the_write_lease():
     with scripted(timeout=1.0) as cluster:
         cluster.begin(cluster.second, atomic(cluster, FIRST, 3.0, mode="IMMEDIATE"))
