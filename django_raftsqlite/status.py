@@ -57,7 +57,7 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     """
     node = node_of(using)
     with connections[using].wrap_database_errors:
-        metrics = node.metrics()
+        metrics = node.figures()
     return {
         "counters": metrics["counters"],
         "writes": metrics["writes"],

@@ -30,3 +30,25 @@ SILENCE_MARGIN_SECONDS = 0.3
 The value is chosen so that a silent holder stops writes for less time than a lost leader does. That takes an
 election timeout, plus the new leader's wait for the members to resend their claims.
 """
+
+TICK_SECONDS = 0.05
+"""The seconds between two ticks while a caller waits, and for a while after the Raft state has changed."""
+IDLE_TICK_SECONDS = 0.5
+"""The seconds between two ticks at all other times."""
+LATE_TICK_SECONDS = 0.2
+"""The longest normal gap between two ticks, in seconds.
+
+If a gap is longer, the leader's process was suspended and could not receive messages. The extra time is therefore not
+counted as silence of the lease holder.
+"""
+REPORT_INTERVAL_SECONDS = 0.5
+"""The time between two reports of a member to the others."""
+RECENT_SECONDS = 2.0
+"""The age up to which the status treats a report as recent."""
+
+DIAL_BACK_SECONDS = 1.0
+"""How long this node waits for a peer to dial, as that peer normally does, before dialling the peer itself."""
+MAX_DIAL_DELAY_SECONDS = 1.0
+"""The longest time between two attempts to reach a peer."""
+BOOTSTRAP_DELAY_SECONDS = 2.5
+"""How long a lone new node waits before it starts a cluster. It may have lost its disk, and have peers."""

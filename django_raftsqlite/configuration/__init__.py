@@ -16,6 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from ..common.encryption import NO_KEY
+from ..common.timing import BOOTSTRAP_DELAY_SECONDS
 from ..dbapi.freshness import Freshness, Level
 from ..node.api import NodeConfig
 from ..signals import Sender
@@ -31,9 +32,6 @@ from .security import check_security, read_credentials
 
 # A key of our own in a settings dictionary; Django's copies of it (threads, test workers) carry it along.
 TEST = "_RAFTSQLITE_TEST"
-
-FOUNDING_DELAY = 2.5
-"""Seconds. Members try to reach a missing one at least every two seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +147,7 @@ def _read_own(given: Given) -> Configuration:
         zone=values.read_zone(given),
         holds_cache=holds_cache(given.alias),
         second_secret=second_secret,
-        founding_delay=min(FOUNDING_DELAY, timeout / 2),  # the first write must not time out
+        founding_delay=min(BOOTSTRAP_DELAY_SECONDS, timeout / 2),  # the first write must not time out
     )
     max_staleness = values.read_seconds(given, "max_staleness")
     compatibility = sql.read_compatibility(given)

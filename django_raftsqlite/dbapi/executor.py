@@ -745,10 +745,8 @@ class Executor:
             self._awaited = self._seen  # in an outage, the other levels wait only once
             if self._catch_up_with(self._seen):
                 self._seen = None
-            elif is_current:
-                freshness = freshness._replace(
-                    level="leader"
-                )  # no member's visible index covers what the dry run showed
+            elif is_current:  # no member's visible index covers what the dry run showed
+                freshness = freshness._replace(level="leader")
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read

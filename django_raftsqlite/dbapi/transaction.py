@@ -301,7 +301,7 @@ class Transaction(ABC):
         return self._script.read(Statement(sql, parameters, *self._time_and_seed(), counts=counts))
 
     def record_unrepeatable(self, sql: str, why: str) -> None:
-        """Record a read that the host could not repeat, so that a later revalidation fails with the reason ``why``."""
+        """Record a read that the host could not repeat, so that a revalidation fails with the reason ``why``."""
         self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
 
     def _close_snapshot(self, *, undo: bool = False) -> None:

@@ -604,7 +604,7 @@ class Node(Protocol):
     def status(self) -> NodeStatus:
         """Return the status that `manage.py raft status` shows, in built-in types only."""
 
-    def metrics(self) -> dict[str, Any]:
+    def figures(self) -> dict[str, Any]:
         """Return the node's metrics, which cover all of its processes, in built-in types only.
 
         ``counters`` holds counts by name, and ``writes`` counts the writes by result. ``histograms`` holds the
@@ -789,7 +789,7 @@ class Backend(Protocol):
 
     def status(self) -> NodeStatus: ...
 
-    def metrics(self) -> dict[str, Any]: ...
+    def figures(self) -> dict[str, Any]: ...
 
     def note(self, counts: Mapping[str, int]) -> None:
         """Add a process's counts, such as cache hits, to the node's metrics. Unknown counters are ignored."""

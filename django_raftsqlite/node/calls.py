@@ -591,7 +591,7 @@ class Calls:
             )
         return {**status, "log_time": self._log_time.now(), "slow_reads": self._slow_reads.slow}
 
-    def metrics(self) -> dict[str, Any]:
+    def figures(self) -> dict[str, Any]:
         return self._measures.to_builtins()
 
     def kept_waiting(self, transaction: str, request: bytes) -> float:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..common.clock import monotonic
 from ..common.protocols import VERIFY_SINCE
+from ..common.timing import IDLE_TICK_SECONDS, TICK_SECONDS
 from ..exceptions import OperationalError
 from ..raft.clock import until_multiple
 from ..raft.config import RaftView
@@ -86,10 +87,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-TICK_SECONDS = 0.05
-"""The seconds between two ticks while a caller waits, and for SETTLE_SECONDS after the Raft state has changed."""
-IDLE_TICK_SECONDS = 0.5
-"""The seconds between two ticks at all other times."""
 APPLY_INTERVAL_SECONDS = 0.025
 """The seconds for which committed entries accumulate while no caller waits, so that they are applied as one batch."""
 SETTLE_SECONDS = 3.0

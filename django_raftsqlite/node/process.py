@@ -334,11 +334,11 @@ class ProcessNode:
         finally:
             self.readers.release(reader)
 
-    def metrics(self) -> dict[str, Any]:
+    def figures(self) -> dict[str, Any]:
         """Send this process's counts to the host, and return the metrics of the whole node."""
         self._backends.flush_notes()
         return self._backends.call_idempotent(
-            lambda backend, _left: backend.metrics(), monotonic() + self.config.timeout
+            lambda backend, _left: backend.figures(), monotonic() + self.config.timeout
         )
 
     def note(self, what: str, count: int = 1) -> None:

@@ -108,7 +108,7 @@ def test_a_request_that_no_member_can_apply_fails_for_its_author_alone(tmp_path,
         all_write(nodes)
         for node in nodes.nodes:
             assert "no memory" in node.status()["aborted"]["text"]
-            assert node.backend().metrics()["counters"]["aborted_writes"] == 1
+            assert node.backend().figures()["counters"]["aborted_writes"] == 1
         logged = [each for each in caplog.records if getattr(each, "raft_event", "") == "write_aborted"]
         assert [each.levelname for each in logged] == ["ERROR"] * count
 

@@ -90,7 +90,7 @@ def test_a_lock_outlives_a_long_transaction_which_keeps_its_place(three: Cluster
         time.sleep(LONG)  # what is tested is that this time does no harm
         connection.execute("INSERT INTO t VALUES (2)")
         connection.execute("COMMIT")
-    assert three.nodes[leader].metrics()["counters"].get("rebases", 0) == 0
+    assert three.nodes[leader].figures()["counters"].get("rebases", 0) == 0
     held.check()
     token = held.fence.token
     held.release()

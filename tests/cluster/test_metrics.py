@@ -34,11 +34,11 @@ def trio(tmp_path: Path, observed: Observed) -> Iterator[Cluster]:
 
 def test_a_node_counts_what_its_processes_do_and_what_it_applies(trio: Cluster) -> None:
     leader = trio.nodes[trio.leader()]
-    before = leader.metrics()
+    before = leader.figures()
     for number in range(5):
         write(leader, "INSERT INTO t VALUES (?, 'x')", number)
     leader.read_barrier(timeout=10.0)
-    after = leader.metrics()
+    after = leader.figures()
     assert after["writes"]["done"] - before["writes"]["done"] == 5
     for name in ("commit", "batch"):
         assert _count(after, name) - _count(before, name) == 5, name
@@ -51,10 +51,10 @@ def test_a_node_counts_what_its_processes_do_and_what_it_applies(trio: Cluster) 
 def test_a_write_that_fails_is_counted_as_what_it_was(trio: Cluster) -> None:
     node = trio.nodes[trio.follower()]
     write(node, "INSERT INTO t VALUES (1, 'x')")
-    before = node.metrics()["writes"]
+    before = node.figures()["writes"]
     with pytest.raises(Exception, match="UNIQUE"):
         write(node, "INSERT INTO t VALUES (1, 'x')")
-    after = node.metrics()["writes"]
+    after = node.figures()["writes"]
     assert (after["error"] - before["error"], after["done"] - before["done"]) == (1, 0)
 
 
@@ -71,13 +71,13 @@ def test_waiting_for_the_lease_is_measured_and_who_waits_is_told(trio: Cluster) 
         assert len(queue) == 1
         assert "UPDATE second" in queue[0]
         assert "UPDATE first" in node.status()["lease"]
-        waited = _count(node.metrics(), "lease_wait")
+        waited = _count(node.figures(), "lease_wait")
     finally:
         first.rollback()
         thread.join(30)
     second[0].rollback()
-    assert _count(node.metrics(), "lease_wait") == waited + 1
-    assert _count(node.metrics(), "lease_held") == waited + 1
+    assert _count(node.figures(), "lease_wait") == waited + 1
+    assert _count(node.figures(), "lease_held") == waited + 1
 
 
 def test_an_attached_process_shows_the_metrics_of_the_host_and_adds_its_own(trio: Cluster) -> None:
@@ -89,13 +89,13 @@ def test_an_attached_process_shows_the_metrics_of_the_host_and_adds_its_own(trio
         assert read(guest, "SELECT a FROM t") == [("x",)]
         guest.note("rebases")
         guest.note("conflicts")
-        told = guest.metrics()
+        told = guest.figures()
         assert told["counters"]["rebases"] == told["counters"]["conflicts"] == 1
-        assert told["writes"] == host.metrics()["writes"]
+        assert told["writes"] == host.figures()["writes"]
         guest.note("rebases")
     finally:
         guest.close()
-    assert host.metrics()["counters"]["rebases"] == 2, "what was noted last is told at the end"
+    assert host.figures()["counters"]["rebases"] == 2, "what was noted last is told at the end"
 
 
 def test_members_tell_each_other_how_far_they_are_and_how_much_room_they_have(trio: Cluster) -> None:

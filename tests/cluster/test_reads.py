@@ -238,12 +238,12 @@ def test_an_attached_process_reads_current_data_without_calling_its_host(
         write(trio.nodes[number % 3], "INSERT INTO t VALUES (1)")
         guest.await_current(timeout=10)
         assert read(guest, "SELECT count(*) FROM t") == [(number,)]
-    before = guest.metrics()["counters"]
+    before = guest.figures()["counters"]
     with monkeypatch.context() as patches:
         patches.setattr(guest._backends, "call_idempotent", None)
         for _ in range(5):
             guest.await_current(timeout=10)
-    after = guest.metrics()["counters"]
+    after = guest.figures()["counters"]
     assert [after[name] - before[name] for name in ("current_by_lease", "current_by_leader")] == [5, 0]
 
 

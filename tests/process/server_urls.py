@@ -71,7 +71,7 @@ async def acounts(_request: HttpRequest) -> JsonResponse:
 def barriers(_request: HttpRequest) -> JsonResponse:
     """Return how many read barriers this node has passed."""
     connection.ensure_connection()
-    return JsonResponse(sum(connection.connection.node.metrics()["histograms"]["read_barrier"]["counts"]), safe=False)
+    return JsonResponse(sum(connection.connection.node.figures()["histograms"]["read_barrier"]["counts"]), safe=False)
 
 
 urlpatterns = [

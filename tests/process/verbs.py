@@ -245,7 +245,7 @@ def sabotage_leases() -> None:
 def reads_by_lease() -> int:
     """Return how many reads a read lease has answered under the node's present host."""
     connection.ensure_connection()
-    return int(connection.connection.node.metrics()["counters"]["current_by_lease"])
+    return int(connection.connection.node.figures()["counters"]["current_by_lease"])
 
 
 def stop_load() -> None:

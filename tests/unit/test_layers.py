@@ -310,3 +310,9 @@ def test_a_circle_and_an_import_of_a_later_part_are_found(
     (tmp_path / "node" / "apply" / "applier.py").write_text("from ..threads import Latch")
     (tmp_path / "node" / "threads.py").write_text(statement)
     assert (circle() != [], climbs() != []) == (is_circle, climbs_up)
+
+
+def test_no_two_classes_of_the_core_share_a_name() -> None:
+    sources = (path.read_text(encoding="utf-8") for layer in CORE for path in (ROOT / layer).rglob("*.py"))
+    names = Counter(name for source in sources for name in re.findall(r"^class (\w+)", source, re.MULTILINE))
+    assert names.most_common(1)[0][1] == 1, names.most_common(3)

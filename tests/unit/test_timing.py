@@ -34,3 +34,15 @@ def test_a_transaction_with_row_locks_gets_longer_to_yield_than_one_without():
 
 def test_a_silent_holder_of_the_write_lease_stops_writes_for_less_time_than_a_lost_leader():
     assert timing.SILENCE_MARGIN_SECONDS < timing.RECLAIM_SECONDS
+
+
+def test_a_node_with_a_lost_disk_is_dialled_before_it_starts_a_cluster_of_its_own():
+    assert timing.DIAL_BACK_SECONDS + timing.MAX_DIAL_DELAY_SECONDS < timing.BOOTSTRAP_DELAY_SECONDS
+
+
+def test_an_idle_member_stays_recent_although_two_reports_are_lost():
+    assert 3 * max(timing.IDLE_TICK_SECONDS, timing.REPORT_INTERVAL_SECONDS) < timing.RECENT_SECONDS
+
+
+def test_an_ordinary_tick_is_no_stall_and_delays_no_hint():
+    assert timing.TICK_SECONDS < min(timing.LATE_TICK_SECONDS, timing.MAX_STEP_SECONDS, timing.HINT_INTERVAL_SECONDS)

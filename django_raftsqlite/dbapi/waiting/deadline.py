@@ -105,9 +105,8 @@ def wait_for_write_lock(attempt: Callable[[float], T], limits: Limits, until: fl
             return attempt(seconds)
         except (LeaseTimeout, Unavailable) as error:
             answered = monotonic() if isinstance(error, LeaseTimeout) else answered
-            left = (
-                min(until, answered + limits.write_lock) - monotonic()
-            )  # not even a job waits for a silent host for ever
+            # Not even a job waits for a silent host for ever.
+            left = min(until, answered + limits.write_lock) - monotonic()
             if is_outage(error) or not limits.patience or left <= 0:
                 raise
             # Behind a known holder, wait in one piece, since a direct write would lose its place in the queue.

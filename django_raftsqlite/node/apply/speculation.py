@@ -109,7 +109,7 @@ class WriterArbiter:
                     self._write_lock.lost = (
                         self._write_lock.lost or "another transaction of this node got the write lease"
                     )
-                self._speculative_back()
+                self._undo_dry_runs()
             self._write_lock = write_lock
             write_lock.timer.enter_speculation()
             write_lock.timer.begin_work()
@@ -146,7 +146,7 @@ class WriterArbiter:
                 except StatementError as error:
                     interrupted = error.code & 0xFF == apsw.SQLITE_INTERRUPT
                     if interrupted or running.stopped is not None:
-                        self._speculative_back()
+                        self._undo_dry_runs()
                     if running.stopped is not None:  # even if a function failed before SQLite could stop
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
@@ -154,7 +154,7 @@ class WriterArbiter:
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
                         write_lock.needs_committed = True
-                        self._speculative_back()
+                        self._undo_dry_runs()
                     if write_lock.lost is not None or write_lock.moved:
                         self._check(write_lock)
                     results.append(error)
@@ -315,7 +315,7 @@ class WriterArbiter:
                 write_lock.moved = True
                 self._speculative.interrupt()
         try:
-            self._speculative_back()
+            self._undo_dry_runs()
             yield
         finally:
             self._mutex.release()
@@ -404,7 +404,7 @@ class WriterArbiter:
         self._speculative.keep()
         return True
 
-    def _speculative_back(self) -> None:
+    def _undo_dry_runs(self) -> None:
         if self._write_lock is not None:
             self._write_lock.moved = True
         self._speculative.rollback()
@@ -460,5 +460,5 @@ class _Working:
             return
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
-            self._arbiter._speculative_back()
+            self._arbiter._undo_dry_runs()
             self._arbiter._check(self._write_lock)

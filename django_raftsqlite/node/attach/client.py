@@ -137,7 +137,7 @@ class AttachedNode:
         availability: Availability = self._call(["availability"], self.config.timeout)
         return availability
 
-    def metrics(self) -> dict[str, Any]:
+    def figures(self) -> dict[str, Any]:
         metrics: dict[str, Any] = self._call(["figures"], self.config.timeout)
         return metrics
 

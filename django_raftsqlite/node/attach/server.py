@@ -169,7 +169,7 @@ class _Connection:
             "reach": (host.reach, _LAST),
             "entry": (host.wait_for_entry, _LAST),
             "status": (server.status, None),
-            "figures": (host.metrics, None),
+            "figures": (host.figures, None),
             "kept_waiting": (host.kept_waiting, None),
             "note": (host.note, None),
             "members": (self._change_members, _LAST),

@@ -425,9 +425,7 @@ class LeaseQueue:
             self._return()
 
     def _next_place(self) -> int:
-        autocommits = (
-            place for place, write_lock in enumerate(self._waiting) if write_lock.timer.timeouts.autocommit
-        )
+        autocommits = (place for place, each in enumerate(self._waiting) if each.timer.timeouts.autocommit)
         place = next(autocommits, 0) if self._autocommit_is_due else 0
         self._autocommit_is_due = not self._waiting[place].timer.timeouts.autocommit
         return place
@@ -530,7 +528,7 @@ class LeaseQueue:
 def take_write_lock(
     lease_queue: LeaseQueue, write_lock: WriteLock, applied: Applied, left: Callable[[], float]
 ) -> int | WriteLockDenied | None:
-    """Queue for the write lock, and wait until it is granted and this node has applied the log up to the grant's index.
+    """Queue for the write lock, and wait until it is granted and this node has applied the grant's index.
 
     If other nodes wait while this node is still catching up, they get the lease first, after
     :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets the write lock.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from ...common.clock import monotonic
+from ...common.timing import REPORT_INTERVAL_SECONDS
 from ...raft.config import RaftView
 from ..interfaces import Host, NodePart, RaftPort, Tick
 from ..messages.locks import Wait
@@ -14,7 +15,6 @@ from .aborts import blocked_entry_in
 from .health import Health
 
 """The type of the message that carries a report."""
-REPORT_INTERVAL_SECONDS = 0.5
 
 
 class MemberReports(NodePart):

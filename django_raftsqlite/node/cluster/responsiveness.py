@@ -5,17 +5,10 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
-from ...common.timing import SILENCE_MARGIN_SECONDS
+from ...common.timing import LATE_TICK_SECONDS, SILENCE_MARGIN_SECONDS
 from ..interfaces import RaftPort
 from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
-
-LATE_TICK_SECONDS = 0.2
-"""The longest normal gap between two ticks, in seconds.
-
-If a gap is longer, the leader's process was suspended and could not receive messages. The extra time is therefore not
-counted as silence of the lease holder.
-"""
 
 REMEMBERED_ENTRIES = 4096
 

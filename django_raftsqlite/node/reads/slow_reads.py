@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from math import inf
 
 from ...common.clock import monotonic
-from ..cluster.member_reports import REPORT_INTERVAL_SECONDS
+from ...common.timing import REPORT_INTERVAL_SECONDS
 from ..messages.members import MemberReport
 
 SAMPLES = 9

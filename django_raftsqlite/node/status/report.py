@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ...common.clock import monotonic
+from ...common.timing import RECENT_SECONDS
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
 from ...raft.members import Member, Role
@@ -38,7 +39,6 @@ from .busy import Busy
 from .write_lock import write_lock_report, write_lock_status
 
 QUEUE_SHOWN = 20
-RECENT_SECONDS = 2.0
 COPY_AFTER_SECONDS = 300.0
 """The time, in seconds, after which a stuck node requests a copy from a member that has applied the entry."""
 

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from ...common.addresses import split_address
 from ...common.shortages import require_memory_for_thread
+from ...common.timing import DIAL_BACK_SECONDS, MAX_DIAL_DELAY_SECONDS
 from ..clock import until_multiple
 from ..config import RaftConfig
 from .certificates import Certificates
@@ -30,13 +31,7 @@ WRITE_LIMIT = 64 * 1024 * 1024
 MAX_STRANGERS = 32
 """The most unauthenticated connections that may be open at once."""
 
-_FIRST_DELAY_SECONDS, _MAX_DELAY_SECONDS = 0.05, 1.0
-_DIAL_BACK_SECONDS = 1.0
-"""How long this node waits for a peer to dial, as that peer normally does, before dialling the peer itself.
-
-The peer may have lost its disk, and with it this node's address. Such a peer founds a new cluster unless it is
-contacted within ``founding_delay``. So this time plus ``_MAX_DELAY_SECONDS`` must be shorter than that delay.
-"""
+_FIRST_DELAY_SECONDS = 0.05
 _OVERDUE_SECONDS = 10.0
 """How long a peer that should dial this node may stay away before this node logs its own failures to connect.
 
@@ -339,21 +334,21 @@ class Transport:
                 missing = max(missing, self._unfit[peer][1])  # the peer knows this node, and is dialling
             mine = dials(self._config.address, peer) or not self.identity.cluster
             began = loop.time()
-            if not (mine or (began - missing > _DIAL_BACK_SECONDS and peer not in self._unfit)):
-                await asyncio.sleep(_MAX_DELAY_SECONDS * random.uniform(0.5, 1.0))
+            if not (mine or (began - missing > DIAL_BACK_SECONDS and peer not in self._unfit)):
+                await asyncio.sleep(MAX_DIAL_DELAY_SECONDS * random.uniform(0.5, 1.0))
                 continue
             report = mine or began - missing > _OVERDUE_SECONDS
             level, failure = await self._connect(peer, report=report)
             if failure is None:
                 last = None
-                if loop.time() - began > 2 * _MAX_DELAY_SECONDS:
+                if loop.time() - began > 2 * MAX_DIAL_DELAY_SECONDS:
                     delay = _FIRST_DELAY_SECONDS
             elif report and failure != last:
                 # A peer that is down is dialled every second, but each failure is logged only once.
                 logger.log(level, "No session with %s: %s", peer, failure)
                 last = failure
             await self._pause(peer, delay * random.uniform(0.5, 1.0))
-            delay = min(2 * delay, _MAX_DELAY_SECONDS)
+            delay = min(2 * delay, MAX_DIAL_DELAY_SECONDS)
 
     async def _pause(self, peer: str, seconds: float) -> None:
         """Wait ``seconds`` before dialling ``peer`` again, or less if the peer connects to this node meanwhile.

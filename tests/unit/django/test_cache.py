@@ -148,14 +148,14 @@ def test_what_cannot_be_sent_is_deleted_later_and_hidden_until_then(
     cache.set_many({"a": "old", "b": "old", "c": "old"})
     rows(node, cache)
     hold.clear()
-    dropped = node.metrics()["counters"]["dropped"]
+    dropped = node.figures()["counters"]["dropped"]
     for number in range(3):  # one is under way, and one waits
         cache.set(f"filler{number}", 1)
     cache.set("a", "new")
     cache.delete("b")
     assert cache.set_many({"c": "new"}) == ["c"]
     assert cache.get_many(["a", "b", "c"]) == {}
-    assert node.metrics()["counters"]["dropped"] >= dropped + 3
+    assert node.figures()["counters"]["dropped"] >= dropped + 3
     hold.set()
 
     def deleted() -> bool:

@@ -221,7 +221,7 @@ def test_a_group_without_a_leader_delays_no_page(tmp_path: Path, wait: str | Non
             for number in range(300 if wait else 60):  # each write would take two seconds
                 assert client.get("/page/").content in ({b"4 1"} if wait and number < 100 else {b"4 1", b"4"}), number
         assert client.get("/who/").content == b"anna"
-        assert site.nodes[0].metrics()["counters"]["dropped"]
+        assert site.nodes[0].figures()["counters"]["dropped"]
 
 
 def test_a_machine_that_lost_its_disk_swallows_neither_a_logout_nor_a_deletion(tmp_path: Path) -> None:

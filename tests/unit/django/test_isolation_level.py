@@ -96,9 +96,9 @@ def test_current_reads_in_a_transaction_are_answered_by_the_lease_and_see_each_c
     node = connection.connection.node
 
     def is_answered_by_lease():
-        before = node.metrics()["counters"]["current_by_lease"]
+        before = node.figures()["counters"]["current_by_lease"]
         Account.objects.count()
-        return node.metrics()["counters"]["current_by_lease"] > before
+        return node.figures()["counters"]["current_by_lease"] > before
 
     with reads("current"), transaction.atomic():
         eventually(is_answered_by_lease, "the lease answers")

@@ -557,11 +557,11 @@ def test_a_queued_write_that_is_dropped_is_counted(
 
     client.execute("CREATE TABLE t(x)")
     node = open_node(node_config)
-    before = node.metrics()["counters"].get("dropped", 0)
+    before = node.figures()["counters"].get("dropped", 0)
     monkeypatch.setattr(ProcessNode, "submit_groups", fail)
     client.post("/db/execute?queue", "INSERT INTO t VALUES(1)")
     client.post("/db/execute?queue&wait")
-    assert node.metrics()["counters"]["dropped"] == before + 1
+    assert node.figures()["counters"]["dropped"] == before + 1
 
 
 def test_who_waits_for_the_queue_hears_of_an_outage_half_way(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -603,11 +603,11 @@ def test_a_queued_write_without_an_end_is_dropped(client, node_config, options, 
     """It holds the write lease, so it would stop all writes of the group."""
     node = open_node(node_config)
     client.execute("CREATE TABLE t(x)")
-    before = node.metrics()["counters"].get("dropped", 0)
+    before = node.figures()["counters"].get("dropped", 0)
     endless = f"INSERT INTO t {ENDLESS.format('count(*)')}"
     path = f"/db/execute?queue&db_timeout=100ms{options}"
     client.post(path, "INSERT INTO t VALUES(1)", endless, "INSERT INTO t VALUES(2)")
     assert client.post("/db/execute?queue&wait", "INSERT INTO t SELECT 3").status == 200
     assert client.rows("SELECT x FROM t") == kept
-    assert node.metrics()["counters"]["dropped"] == before + 1
+    assert node.figures()["counters"]["dropped"] == before + 1
     assert b"not all statements were written" in client.post(f"{path}&wait", endless).body
