@@ -9,7 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.configuration import FOUNDING_DELAY, configure
+from django_raftsqlite.common.timing import BOOTSTRAP_DELAY_SECONDS
+from django_raftsqlite.configuration import configure
 from django_raftsqlite.exceptions import OperationalError, Unavailable
 from django_raftsqlite.node.api import NodeConfig, TLSFiles
 from django_raftsqlite.node.process import ProcessNode
@@ -88,7 +89,7 @@ def lose_database(config):
 @pytest.mark.parametrize("highest", [False, True], ids=["lowest address", "highest address"])
 def test_a_sole_initial_member_with_a_new_disk_rejoins_the_cluster_that_grew_from_it(tmp_path, highest):
     with grown_group_without_its_first_disk(tmp_path, 3, highest=highest) as trio:
-        trio.configs[0] = replace(trio.configs[0], founding_delay=3 * FOUNDING_DELAY)  # for a busy machine
+        trio.configs[0] = replace(trio.configs[0], founding_delay=3 * BOOTSTRAP_DELAY_SECONDS)  # for a busy machine
         write(trio.restart(0), "INSERT INTO t VALUES (2)", timeout=DEADLINE)
         trio.settle()
         assert [read(node, "SELECT n FROM t") for node in trio.nodes] == 3 * [[(1,), (2,)]]

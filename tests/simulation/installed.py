@@ -214,7 +214,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
         put(clock, "_system_random", chance)
         put(raft_log, "UnhookedConnection", partial(tracked, raft_log.UnhookedConnection, vfs=disk.VFS_NAME))
         put(raft_log, "keep_exclusive_lock", partial(tracked, raft_log.keep_exclusive_lock))  # ends with its process
-        put(connections, "Connection", partial(tracked, connections.SQLiteConnection))
+        put(connections, "SQLiteConnection", partial(tracked, connections.SQLiteConnection))
         put(batches, "Connection", connect)
         put(batches, "Finalize", lambda *_, **__: None)
         put(batches, "open_node", lambda _config: simulation.share_of(world.process))

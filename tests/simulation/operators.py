@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from django_raftsqlite.configuration import FOUNDING_DELAY
+from django_raftsqlite.common.timing import BOOTSTRAP_DELAY_SECONDS
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.exceptions import DatabaseError, HostLost, OperationalError
 from django_raftsqlite.node.api import NodeConfig
@@ -120,7 +120,7 @@ class Server(Machine):
             join=self.join,
             secret="s" * 16,
             timeout=TIMEOUT_SECONDS,
-            founding_delay=FOUNDING_DELAY,
+            founding_delay=BOOTSTRAP_DELAY_SECONDS,
             log_entries=self.simulation.scenario.log_entries,
         )
 

@@ -45,4 +45,4 @@ def test_an_idle_member_stays_recent_although_two_reports_are_lost():
 
 
 def test_an_ordinary_tick_is_no_stall_and_delays_no_hint():
-    assert timing.TICK_SECONDS < min(timing.LATE_TICK_SECONDS, timing.MAX_STEP_SECONDS, timing.HINT_INTERVAL_SECONDS)
+    assert min(timing.LATE_TICK_SECONDS, timing.MAX_STEP_SECONDS, timing.HINT_INTERVAL_SECONDS) > timing.TICK_SECONDS
