@@ -26,12 +26,13 @@ MAX_LOGGED_LENGTH = 1000
 _NODE_WAITS = {
     "begin": "waiting for the write lease",
     "submit": "replicating",
+    "commit_write_set": "replicating",
     "read_barrier": "asking the leader",
     "await_current": "asking the leader",
     "limit_staleness": "asking the leader",
     "reach": "waiting for newer writes",
     "wait_for_entry": "letting other writers pass",
-    "wait_for_row": "waiting for a row lock",
+    "lock_rows": "waiting for a row lock",
 }
 _SESSION_WAITS = {"commit": "replicating"}
 

@@ -100,6 +100,20 @@ def test_it_says_what_a_statement_waited_for(
     assert watch.lines() == ["2.00 s (2.00 s replicating): COMMIT"]
 
 
+def test_it_says_what_a_read_committed_transaction_waited_for(connection, node, watch, monkeypatch) -> None:
+    connection.execute("CREATE TABLE u (id INTEGER PRIMARY KEY)")
+    delay(monkeypatch, node, "lock_rows", watch, 3.0)
+    delay(monkeypatch, node, "commit_write_set", watch, 2.0)
+    connection.read_committed = True
+    connection.execute("BEGIN")
+    connection.execute("INSERT INTO u VALUES (1)")
+    connection.commit()
+    assert watch.lines() == [
+        "3.00 s (3.00 s waiting for a row lock): INSERT INTO u VALUES (1)",
+        "2.00 s (2.00 s replicating): COMMIT",
+    ]
+
+
 def test_rows_that_are_fetched_later_count_and_what_the_application_does_meanwhile_does_not(
     connection: dbapi.Connection, watch: Watch
 ) -> None:
