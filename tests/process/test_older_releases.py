@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -20,7 +21,16 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.start.recovery import plan_recovery
-from tests.fixtures.make import AS_POSTGRESQL, PEERS, SECRET, TABLES, WITH_COLLATION, WITH_FUNCTION
+from tests.fixtures.make import (
+    AS_POSTGRESQL,
+    FOLLOW,
+    PEERS,
+    SECRET,
+    TABLES,
+    WITH_COLLATION,
+    WITH_FUNCTION,
+    encrypted_site,
+)
 from tests.support.archives import PREVIOUS, extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
@@ -206,6 +216,16 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
 
         site.raft(f"restore --to {expected['before_bert']} --yes")
         assert site("photos()") == {"Anna": "of Anna"}
+
+
+def test_a_follower_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[str, str], Path]) -> None:
+    folder = unpack("format10", "watched")
+    with encrypted_site(folder) as site:
+        assert site(*FOLLOW) == [[False, [2, 3]]]
+    shutil.rmtree(folder / "site")
+    with encrypted_site(folder) as site:
+        site.raft("restore")
+        assert site("[each.name for each in Customer.objects.all()]") == EXPECTED["format10"]["watched"]
 
 
 def run_site(release: Path, folder: Path, commands: list[list[str]], questions: list[str]) -> list[str]:
