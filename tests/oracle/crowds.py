@@ -46,7 +46,8 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
 
 def _other_orders(order: Order, last: int) -> Iterator[Order]:
     """Yield the orders in which one statement has moved within its step, beginning with the one at ``last``."""
-    for old in range(last, -1, -1):
+    own = [old for old in range(last, -1, -1) if order[old][1] == order[last][1]][:2]  # an answer may come late
+    for old in dict.fromkeys([*own, *range(last, -1, -1)]):
         rest = order[:old] + order[old + 1 :]
         places = (new for new, (place, _) in enumerate(order) if place == order[old][0] and new != old)
         yield from ([*rest[:new], order[old], *rest[new:]] for new in places)
