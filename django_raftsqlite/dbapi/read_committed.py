@@ -14,7 +14,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.interruptions import is_interruption
-from ..exceptions import HostLost, LeaseTimeout, OperationalError, TransactionConflict, Unavailable
+from ..exceptions import HostLost, IntegrityError, LeaseTimeout, OperationalError, TransactionConflict, Unavailable
 from ..node.api import (
     MAX_PAUSE_SECONDS,
     Author,
@@ -539,9 +539,16 @@ class ReadCommittedTransaction(CooperativeTransaction):
 
     def commit(self) -> None:
         with self._mutex:
-            if self._may_violate and self.lost is None and not self._needs_lease():
-                self._check_foreign_keys()
-            super().commit()
+            try:
+                if self._may_violate and self.lost is None and not self._needs_lease():
+                    self._check_foreign_keys()
+                super().commit()
+            except IntegrityError:
+                if self._has_write_set and not self.over:  # a parent may be gone only because its lock was lost
+                    with suppress(OperationalError):
+                        self._locks.confirm()
+                    self.check()
+                raise
 
     def _check_foreign_keys(self) -> None:
         """Raise IntegrityError if a deferred foreign key is violated. The transaction stays open, as in SQLite."""
@@ -595,6 +602,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
             locks.acquire(writes.parents())
         if locks.is_listed:  # a new leader would refuse the COMMIT, which ends the lease
             locks.flush()
+            with self._committed_state() as committed:
+                if read_base(committed.reader) == self._script_base:  # such a leader's first entry changes no row
+                    self._applied = committed.applied
         session.commit(
             writes.statements(as_run=True),
             timeout=self._timeout,
