@@ -114,7 +114,7 @@ class LockingStatement:
         self._free_unmatched()
         answer = self._locks.acquire(locks, self._action, applied=applied)
         # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
-        self._frees = self._frees and not (answer.is_crowded and "LIMIT" in self.statement.sql.upper())
+        self._frees = self._frees and not answer.is_crowded
         return answer.floor
 
     def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:
