@@ -300,7 +300,7 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place:
     assert first is not None
     write(trio.nodes[0], "INSERT INTO t (x) VALUES (2)")
     archived(trio)
-    from django_raftsqlite.backups import moments
+    from django_raftsqlite.backups import point_in_time
 
     log = Log(place, second.archive or "", manifests(place))
     path = tmp_path / "then"
@@ -308,7 +308,9 @@ def test_a_backup_that_the_entries_do_not_lead_to_is_found(trio: Cluster, place:
 
     fetch(place, first, path)
     with pytest.raises(UnreachableTarget, match=f"differs from log index {second.index} on"):
-        moments._apply(trio.configs[0], log, first, second.index, path, aborts={}, warn=None, observe=lambda _: None)
+        point_in_time._apply(
+            trio.configs[0], log, first, second.index, path, aborts={}, warn=None, observe=lambda _: None
+        )
 
 
 def test_a_storage_that_is_down_stops_nobody_and_the_log_waits_for_it(tmp_path: Path, place: Folder) -> None:

@@ -31,9 +31,10 @@ def without_locks_or_checks():
 
 
 def test_exiting_hosts_and_new_leaders_cost_neither_an_id_nor_a_row_lock():
-    report = run(CALM)
+    scenario = replace(CALM, seconds=4.0)  # a deadlock alone takes a second
+    report = run(scenario)
     assert report.violation is None and report.read_committed > 20
-    assert run(CALM).digest == report.digest
+    assert run(scenario).digest == report.digest
 
 
 def test_safety_does_not_rest_on_row_locks():
