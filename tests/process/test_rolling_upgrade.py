@@ -166,6 +166,7 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
         check_indexes()
         assert UNFINISHED not in low.run("raft", "status")
 
+    assert not any("a wrong answer" in machine.log() for machine in machines)
     assert [path for machine in machines for path in machine.failures] == []
     low.run("raft", "verify")
     eventually(

@@ -260,7 +260,7 @@ def test_an_entry_tells_its_leaders_clock_only_once_the_cluster_uses_the_protoco
     assert len(cluster.log) == 2
 
 
-def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_the_write_lock_has_come() -> None:
+def test_a_protocol_enters_the_log_only_if_all_members_speak_it_when_it_is_proposed() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster.submit("n1", cluster.request("n1", b"a"))
