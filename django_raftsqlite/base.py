@@ -166,7 +166,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             if _has_content(configuration.node):
                 for command in setup:
                     connection.execute(command)
-            else:  # a process may connect only to host its node, without which the cluster cannot be founded
+            else:  # a process may connect only to host its node, without which the cluster cannot bootstrap
                 connection.defer(setup)
         except BaseException:
             connection.close()

@@ -1,6 +1,6 @@
 """The nodes' metrics for Prometheus. Needs prometheus_client (the extra "metrics").
 
-The hosting process counts for all of a node's processes, and a scraped process asks it for the figures. So any worker
+The hosting process counts for all of a node's processes, and a scraped process asks it for the metrics. So any worker
 may answer, and nothing needs to be summed. When another process takes over the node, the counters restart at 0, which
 ``rate()`` handles. ``raftsqlite_node_info`` names the hosting process.
 """
@@ -42,7 +42,7 @@ Values = Iterable[tuple[tuple[str, ...], Any]]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """A node's status and figures, and the followers of its changes."""
+    """A node's status and metrics, and the followers of its changes."""
 
     status: NodeStatus
     figures: NodeFigures
@@ -397,7 +397,7 @@ def _add(family: Any, labels: list[str], value: Any) -> None:
 
 
 def exposition() -> tuple[bytes, str]:
-    """Return all figures in Prometheus's text format, and its content type."""
+    """Return all metrics in Prometheus's text format, and its content type."""
     registry = CollectorRegistry()
     registry.register(Collector())
     return generate_latest(registry), CONTENT_TYPE_LATEST

@@ -39,7 +39,7 @@ _WRITES = frozenset({ItemKind.TRANSACTION, ItemKind.PARTED_TRANSACTION, ItemKind
 
 
 class UnreachableTarget(Exception):
-    """The state of that point in time cannot be restored. The text says why."""
+    """The state at the recovery target cannot be restored. The text says why."""
 
 
 class End(NamedTuple):

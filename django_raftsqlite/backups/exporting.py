@@ -1,4 +1,4 @@
-"""Writes a backup, or the state of a past point in time, to a SQLite file. No node is opened for that."""
+"""Writes a backup, or the state at a past point in time, to a SQLite file. No node is opened for that."""
 
 from __future__ import annotations
 

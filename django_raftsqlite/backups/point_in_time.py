@@ -29,8 +29,8 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A time: the state after the log entry ``index``, or that of ``time`` (aware): after the last entry that the
-    leader wrote down at that time or before. Without either, it is the end of the archive."""
+    """A recovery target: the state after the log entry ``index``, or after the last entry that the leader wrote
+    at or before ``time`` (aware). Without either, it is the end of the archive."""
 
     index: int | None = None
     time: datetime | None = None
@@ -41,7 +41,7 @@ class Target:
         return "the end of the archive" if self.index is None else f"log index {self.index}"
 
     def is_within(self, end: End) -> bool:
-        """Return whether an archive with this end holds all entries of the point in time."""
+        """Return whether an archive with this end holds all entries up to the target."""
         if self.time is not None:
             return end.clock > _clock(self.time)
         return self.index is not None and end.last >= self.index
@@ -55,8 +55,7 @@ class Reached:
     """The result: the state after ``index``.
 
     ``time`` is when the last applied entry was written, by its leader's clock, or None if no entry was applied to the
-    backup. ``complete`` means that the archive continues after it, so nothing that belongs to the point in time is
-    missing.
+    backup. ``complete`` means that the archive continues after it, so no entry up to the target is missing.
     """
 
     base: Manifest
@@ -165,7 +164,7 @@ def replay(
     on_damage: Callable[[str], object] | None = None,
     observe: Callable[[apsw.Connection], object] = lambda _: None,
 ) -> Reached:
-    """Write the state of a point in time to ``path``.
+    """Write the state at the recovery target to ``path``.
 
     Entries are applied as every node applies them. The result must have the digest that the cluster had, as far as
     segments and backups record it. With ``warn``, another digest is only reported there. A damaged backup is
@@ -241,7 +240,7 @@ def _check_later(kept: Kept, name: str, later: Iterable[str], time: datetime) ->
 def _base(
     backups: list[Manifest], log: Log, target: Target, progress: Progress
 ) -> tuple[Manifest, int | None] | None:
-    """Return the newest backup from before the time, and its index: None where that is the end of the archive."""
+    """Return the newest backup from before the target, and the target's index (None for the archive's end)."""
     if target.time is not None:
         progress.say("reading the times of the log entries since the preceding backup")
         return _base_by_time(backups, log, target.time)

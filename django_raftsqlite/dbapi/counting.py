@@ -22,7 +22,7 @@ class Inserted:
         self.seen = False
 
     def observe(self) -> int:
-        """Return the rowid for the application to read. From now on, a rerun that yields a different rowid fails."""
+        """Return the rowid for the application to read. From now on, a rerun that gives a different rowid fails."""
         self.seen = True
         return self._rowid
 

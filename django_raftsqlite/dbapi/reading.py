@@ -501,7 +501,7 @@ class Readers:
     def free_snapshots(self, *, drain_before: float, end_before: float, stop: Callable[[], bool]) -> list[Snapshot]:
         """Release the snapshots of old reads, as :meth:`ReaderPool.free_snapshots` says. Another thread calls this.
 
-        If a statement keeps the lock, nothing is released. No transaction has the write lock while its Connection has
+        If a statement keeps ``lock``, nothing is released. No transaction has the write lock while its Connection has
         a snapshot, so no other writer waits for this work.
         """
         if not (self._streams or self._holder) or not self.lock.acquire(timeout=_LOCK_TIMEOUT_SECONDS):

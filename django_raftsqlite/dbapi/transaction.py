@@ -3,14 +3,14 @@
 These are the values of :class:`Phase`::
 
                  a read                  a write, or a locking read
-    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄─────────────┐
+    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄───────┐
                 │                                            ▲  │ │                │ revalidate
-                └────────────────────────────────────────────┘  │ └► YIELDED ┤
+                └────────────────────────────────────────────┘  │ └► YIELDED ──────┤
                   a write, a locking read, or any statement     │    (idle)        │
                   in an immediate mode                          └► WAITS_FOR_ROW ──┘
 
-    any state ── a failed revalidate, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
-    any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ────────────────────► OVER
+    any state ── a failed revalidation, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
+    any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ──────────────────────► OVER
 
 A read committed transaction opens a snapshot only for temporary tables, and otherwise stays EMPTY unless it
 has the write lock.
@@ -63,9 +63,9 @@ class Phase(Enum):
     SNAPSHOT = auto()
     """The transaction reads from a snapshot of this node's file."""
     HAS_WRITE_LOCK = auto()
-    """The transaction runs speculatively. If the host has revoked the lock, the next statement finds that out."""
+    """The transaction runs speculatively. If the host has revoked the write lock, the next statement finds out."""
     YIELDED = auto()
-    """The transaction has ended the write lock, and its next statement revalidates it."""
+    """The transaction has yielded the write lock, and its next statement revalidates it."""
     WAITS_FOR_ROW = auto()
     """A statement or COMMIT has met a row lock, and runs again when the row is free."""
     LOST = auto()
@@ -99,7 +99,7 @@ class Transaction(ABC):
     ``policy`` is the only record of the transaction's mode.
 
     ``implicit`` means that a SAVEPOINT began the transaction, so the RELEASE of that savepoint commits. ``timeouts``
-    limits how long the session keeps other writers waiting. ``fences`` are the locks that must be held at COMMIT. The
+    limits how long the session keeps other writers waiting. ``fences`` are the named locks that COMMIT requires. The
     functions in ``at_end`` are called after the commit or rollback, and must not raise. ``seen`` is the newest state
     on which a statement ran on the speculative connection, and ``new_rows`` has the ids that the transaction was
     given. ``deadline`` ends the waits of the current statement, and the executor restarts it for the next.
@@ -120,7 +120,7 @@ class Transaction(ABC):
         self.deadline = deadline
         self._timeout = deadline.limits.cluster
         self._readers = readers
-        self._mutex = readers.lock  # which keeps the watcher's thread from ending the write lock
+        self._mutex = readers.lock  # which keeps the watcher's thread from releasing the write lock
         self._implicit = implicit
         self._timeouts = LockTimeouts(wanted=self._timeout) if timeouts is None else timeouts
         self._seed = secrets.randbits(63)
@@ -135,14 +135,14 @@ class Transaction(ABC):
         self.over = False
         self.committed = False
         self.has_read = False  # without a snapshot, as at read committed
-        self._waited = 0.0  # the seconds spent in waits for other writers, and in revalidates
+        self._waited = 0.0  # the seconds spent in waits for other writers, and in revalidations
         self._queued: float | None = None  # when the present wait for the write lock began
         self.inserted: Inserted | None = None
         self.at_end: list[Callable[[], object]] = []
         self.defines = self._depends_on_schema_change = False
         self.defer_foreign_keys = False
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
-        self._ended_session: WriteSession | None = None  # the session whose write lock ended by yielding
+        self._ended_session: WriteSession | None = None  # the session that ended when the transaction yielded
         self._lineage: bytes | None = None
         self._script = Script()
         self._pragmas: dict[str, int] = {}
@@ -328,7 +328,7 @@ class Transaction(ABC):
     ) -> None:
         """Take the write lease and begin a write session, if all earlier reads still give the same results.
 
-        ``unless_empty`` is a SELECT. If that SELECT returns no rows once the write lock comes, the lease is released
+        ``unless_empty`` is a SELECT. If it returns no rows once the write lock is held, the lease is released
         at once, and the transaction stays unchanged, without a session.
 
         If this raises TransactionConflict or Ended, the transaction was rolled back. After LeaseTimeout or
@@ -484,7 +484,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        """End the write lock, and wait until the statement that met a row lock should run again."""
+        """Release the write lock, and wait until the statement that met a row lock should run again."""
 
     @abstractmethod
     def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:

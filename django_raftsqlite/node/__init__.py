@@ -28,7 +28,7 @@ An ``atomic()`` block at read committed takes this path::
         dbapi/executor           chooses the mode (dbapi/waiting/modes), and reads this node's file
     each write or locking read
         dbapi/read_committed     borrows a private view (sqlite/dry_run/views), which has the earlier writes
-        sqlite/dry_run/locking     runs the statement there, and finds the row locks that it needs
+        sqlite/dry_run/locking   runs the statement there, and finds the row locks that it needs
         dbapi/locking/owner      asks for them through process, calls and rows/lock_client
         rows/lock_manager        grants them on the leader, or queues the request
         dbapi/locking/write_set  keeps the write, as SQL that names its rows and values

@@ -537,7 +537,7 @@ class HostedNode(Calls):
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
     def _tick_lease(self, tick: Tick) -> None:
-        """Revoke the write lock that keeps others waiting for too long, and renew or release the write lease."""
+        """Revoke the write lock if its holder delays others for too long, and renew or release the write lease."""
         now = monotonic()
         overtime = self._arbiter.limit(wanted=self._lease_queue.wanted)
         holder = self._lease_queue.holder

@@ -47,7 +47,7 @@ class WriteLockWatcher:
                 try:
                     start_thread(thread)
                     self._thread = thread
-                except RuntimeError as error:  # no thread is available, so the host would revoke the lock instead
+                except RuntimeError as error:  # no thread is available, so the host would revoke the write lock
                     raise_if_interruption(error)
             self._watched[transaction] = yield_lock, -inf if at_once else monotonic() + DELAY_SECONDS
             if at_once:

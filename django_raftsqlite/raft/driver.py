@@ -172,7 +172,7 @@ class RaftDriver:
         return place
 
     def move(self, step: AbortPhase, subject: int, payload: bytes) -> None:
-        """Append a record, which proposes, carries or withdraws an abort of the log entry at index ``subject``.
+        """Append a record that proposes, carries or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
         """

@@ -12,7 +12,7 @@ from .text import traits
 _DELETING = frozenset({"DELETE", "DROP"})
 _NEUTRAL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK", "SELECT"})
 _YIELDING = re.compile(r"(?:UPDATE|INSERT INTO) sqlite_sequence\b|INSERT OR REPLACE INTO _raftsqlite_meta\b")
-"""The pattern of the statements with which a transaction reserves ids and publishes row locks when it yields."""
+"""The pattern of the statements with which a transaction reserves ids, or publishes row locks during an upgrade."""
 
 
 class Cleanup(Enum):

@@ -1,4 +1,4 @@
-"""The permissions of the Raft group, and whose requests may see the status and the figures of a node.
+"""The permissions of the Raft group, and whose requests may see the status and the metrics of a node.
 
 Both name addresses, paths and statements, so not everybody may see them: staff with the permission
 ``django_raftsqlite.view_raft`` may, and scripts that send the token of ``settings.RAFTSQLITE_STATUS_TOKEN`` (text, or
@@ -39,7 +39,7 @@ def tokens() -> list[str]:
 
 
 def may_look(request: HttpRequest) -> bool:
-    """Whether this request may see status and figures. Raises ImportError for a wrong RAFTSQLITE_STATUS_ACCESS."""
+    """Whether this request may see status and metrics. Raises ImportError for a wrong RAFTSQLITE_STATUS_ACCESS."""
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() == "bearer" and _is_token(token.strip()):
         return True

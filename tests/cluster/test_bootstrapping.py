@@ -1,4 +1,4 @@
-"""An member with an empty folder cannot tell a first start from a lost disk, and does no harm in either case."""
+"""An initial member with an empty folder cannot tell a first start from a lost disk, and does no harm either way."""
 
 from __future__ import annotations
 

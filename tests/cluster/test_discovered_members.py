@@ -1,4 +1,4 @@
-"""Groups whose members are looked up: whatever the nodes are told, one cluster comes to be at most. Virtual time."""
+"""Initial members that are looked up: whatever the nodes are told, at most one cluster forms. Virtual time."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def test_an_initial_member_that_lost_its_disk_is_admitted_again(tmp_path: Path, 
 
 
 def wild(folder: Path, seed: int) -> tuple[int, int]:
-    """Five nodes, of which three at a time found a cluster, are told anything; how many groups there are in the end,
+    """Five nodes, of which three at a time form a cluster, are told anything; how many clusters there are in the end,
     and how many nodes took themselves for initial members."""
     chance = random.Random(seed)
     everybody = (A, B, C, D, E)

@@ -69,7 +69,7 @@ def problem(node: ProcessNode, text: str) -> None:
     eventually(lambda: text in (node.status()["problem"] or ""), f"its status says: {text}")
 
 
-def test_three_nodes_found_a_cluster_when_all_three_are_there(sought: Sought, server: NameServer) -> None:
+def test_three_nodes_bootstrap_a_cluster_when_all_three_are_there(sought: Sought, server: NameServer) -> None:
     """A node that sees nobody, itself alone, or a part of the others, begins nothing."""
     first = sought.begin(0)
     problem(first, "was not found")
@@ -92,7 +92,7 @@ def test_three_nodes_found_a_cluster_when_all_three_are_there(sought: Sought, se
     assert not sought.nodes[0].status()["waiting_to_join"]
 
 
-def test_nodes_that_are_known_by_their_ip_addresses_found_a_cluster(
+def test_nodes_that_are_known_by_their_ip_addresses_bootstrap_a_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By A records, all on one port; the machine's resolver is asked."""
@@ -133,7 +133,7 @@ def founded(sought: Sought, server: NameServer) -> None:
 
 
 def test_a_fourth_joins_and_one_that_lost_its_folder_comes_back(sought: Sought, server: NameServer) -> None:
-    """Whatever DNS says by then: once there is a cluster, nobody founds another."""
+    """Whatever DNS says by then: once there is a cluster, nobody bootstraps another."""
     founded(sought, server)
     server.tell(sought.peers)
     sought.begin(3)
@@ -144,7 +144,7 @@ def test_a_fourth_joins_and_one_that_lost_its_folder_comes_back(sought: Sought, 
     shutil.rmtree(lost.folder)
     for file in lost.name.parent.glob(f"{lost.name.name}*"):
         file.unlink()
-    # Three of the four, which are not those that founded the cluster.
+    # Three of the four, which are not those that bootstrapped the cluster.
     server.tell(sought.peers[1:])
     sought.restart(2)
     eventually(lambda: read(sought.nodes[2], "SELECT name FROM sqlite_schema WHERE name = 't'"), "it has the table")

@@ -599,7 +599,7 @@ def test_nothing_committed_is_lost_while_members_come_and_go(tmp_path: Path, see
 # New disks
 
 
-def test_nodes_with_new_disks_found_no_cluster_beside_the_one_that_has_the_data(tmp_path: Path) -> None:
+def test_nodes_with_new_disks_bootstrap_no_cluster_beside_the_one_that_has_the_data(tmp_path: Path) -> None:
     """Two of three machines are made anew and start first. The third, with the data, names what to do."""
     with Simulation("abc", tmp_path, seed=7) as simulation:
         simulation.elect()

@@ -785,7 +785,7 @@ def test_files_and_socket_have_the_mode_whatever_the_umask(tmp_path: Path) -> No
 
 
 def test_files_that_come_later_have_the_mode_whatever_the_umask(tmp_path: Path) -> None:
-    """Those of a start, of a stop and of a suspicion: the next one to host may be another user of the cluster."""
+    """Those of a start, of a stop and of a suspicion: the next one to host may be another user of the Unix group."""
 
     def modes(folder: Path) -> dict[str, str]:
         written = [path for path in folder.iterdir() if path.suffix != ".new"]  # else it is about to get its name

@@ -203,7 +203,7 @@ def test_a_newcomer_is_not_promoted_while_a_command_hosts_it(tmp_path: Path) -> 
 
 @both_credentials
 def test_an_empty_node_is_admitted_with_the_present_voters_as_its_peers(trio: Cluster) -> None:
-    """The check W005 advises these peers, although they are not the members: on a new machine, and on a new disk."""
+    """The check W005 advises these peers, although they are not the initial members: on a new machine or disk."""
     trio.quiet()
     stop(trio, 2)
     change(trio, "remove", trio.peers[2])

@@ -307,7 +307,7 @@ def test_pauses_grow_and_end_at_once_when_they_are_told_to() -> None:
     assert rule.left() == 0.5
 
 
-def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_cluster(
+def test_a_member_is_stuck_at_the_entry_that_failed_in_the_middle_of_a_batch(
     nodes: Cluster, trouble: Trouble
 ) -> None:
     victim, leader = nodes.follower(), nodes.nodes[nodes.leader()]

@@ -391,7 +391,7 @@ def test_a_slow_name_server_and_a_dead_first_address_keep_no_member_out(
 
 
 def test_what_is_sent_while_corked_leaves_together_and_in_order(configs: list[RaftConfig]) -> None:
-    """A cluster of COMMITs is one piece for the leader, who makes one entry of it."""
+    """A group of COMMITs is one piece for the leader, who makes one entry of it."""
 
     async def main() -> None:
         async with Endpoint(configs[0]) as one, Endpoint(configs[1]) as two:

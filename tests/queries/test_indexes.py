@@ -53,7 +53,7 @@ STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "50"))
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway]:
-    """A standalone node as the default database, without the maintenance's thread."""
+    """A standalone node as the default database, without the maintenance thread."""
     monkeypatch.setattr(maintenance, "in_tests", lambda: True)
     with (
         override_settings(DATABASE_ROUTERS=[]),
@@ -352,7 +352,7 @@ def test_only_immutable_terms_of_a_simple_primary_key_are_served(node: Gateway) 
 # ---- writers
 
 
-def test_a_write_needs_no_trial(posts: Any) -> None:
+def test_a_write_needs_no_dry_run(posts: Any) -> None:
     driver = connection.connection
     assert driver.batchable_statement("UPDATE indexed_post SET tags = '[]' WHERE id = 1", (), driver.schema())
 

@@ -699,7 +699,7 @@ PROTECTIONS = (
     Protection(
         "reserved ids",
         "(design)",
-        "a turn ends by reserving the ids of new rows",
+        "a transaction yields by reserving the ids of new rows",
         "another row gets an open transaction's id",
         switches.ids_unreserved,
         directed=(f"{IDS}::test_a_pause_beyond_lease_timeout_costs_no_id",),
@@ -707,7 +707,7 @@ PROTECTIONS = (
     Protection(
         "the last turn",
         "(design)",
-        "a host lets a transaction step aside before it exits",
+        "a host lets a transaction yield before it exits",
         "a recycled worker costs an id",
         switches.hosts_exit_at_once,
         directed=(f"{IDS}::test_a_host_that_exits_in_good_order_costs_no_id",),
@@ -715,7 +715,7 @@ PROTECTIONS = (
     Protection(
         "pending commits",
         "(design)",
-        "a connection waits for the COMMITs that it saw on scratch",
+        "a connection waits for the COMMITs that it saw in a dry run",
         "`get_or_create()` raises `IntegrityError`",
         switches.pending_commits_unawaited,
         directed=(

@@ -228,7 +228,7 @@ def test_a_process_that_stalls_delays_only_those_who_want_its_rows():
             assert cluster.do(cluster.third, act).seconds < 0.1
 
 
-def test_a_process_that_stalls_within_the_write_lock_holds_other_writers_up_for_less_than_their_timeout():
+def test_a_process_that_stalls_with_the_write_lock_holds_other_writers_up_for_less_than_their_timeout():
     with scripted() as cluster:
         hold(cluster, cluster.second, LOCK_FIRST, 6.0, on_view=False)
         cluster.second.guests[0].stalled_until = cluster.world.now + 60.0

@@ -20,7 +20,7 @@ class Limits(NamedTuple):
 
     - ``cluster``: for a leader, a host or the outcome of a write.
     - ``write_lock`` and ``row``: for the write lock, and for locked rows.
-    - ``statement``: for write locks and rows together.
+    - ``statement``: for the write lock and rows together.
 
     A job would lose too much by a timeout. If it ``outwaits`` the last three, it waits while the cluster is up.
 

@@ -51,8 +51,8 @@ class Policy(NamedTuple):
 
 # fmt: off
 POLICIES = {
-    #                              reads take   steps             locks   checks  exclusive
-    #                              the write lock     aside             rows    reads
+    #                              reads take   yields        locks   checks  exclusive
+    #                              write lock                 rows    reads
     Mode.DEFERRED:          Policy(False,       Yields.LATE,  False,  True,   False),
     Mode.CONCURRENT:        Policy(False,       Yields.SOON,  False,  True,   False),
     Mode.IMMEDIATE:         Policy(True,        Yields.NEVER, False,  True,   True),

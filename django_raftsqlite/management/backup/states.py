@@ -196,7 +196,7 @@ class States:
         )
 
     def _wait_for_archive(self, kept: Kept, target: Target) -> bool:
-        """Wait for the entries of the time that a running node has and the archive lacks. Raises CommandError.
+        """Wait for the entries up to the target that a running node has and the archive lacks. Raises CommandError.
 
         Return whether a running node has confirmed that the archive lacks none.
         """

@@ -87,7 +87,7 @@ class WriterArbiter:
 
     @property
     def write_lock(self) -> WriteLock | None:
-        """The write lock whose transaction is on the speculative connection at this moment, or None. Any thread."""
+        """The request of the transaction that is now on the speculative connection, or None. Any thread."""
         return self._write_lock
 
     def is_idle(self, write_lock: WriteLock) -> bool:
@@ -190,7 +190,7 @@ class WriterArbiter:
             return bool(self._speculative.deferred_violations())
 
     def leave(self, write_lock: WriteLock) -> None:
-        """Roll the write lock's transaction back if it is open. Never raises. Call from the transaction's thread."""
+        """Roll the holder's dry run back if it is open. Never raises. Call from the transaction's thread."""
         if self._write_lock is not write_lock:
             return  # only this thread can begin this dry run, and other threads may hold the mutex for long
         with self._mutex:
@@ -436,7 +436,7 @@ def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> 
 class _Working:
     """A context manager that reports a dry run's work to its timer. Use under WriterArbiter's mutex.
 
-    Entering raises Moved or LeaseLost if the write lock's transaction is no longer on the speculative connection.
+    Entering raises Moved or LeaseLost if the holder's transaction is no longer on the speculative connection.
     This is a class rather than a generator because a class is faster, and every statement uses one.
     """
 

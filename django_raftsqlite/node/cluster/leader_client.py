@@ -95,7 +95,7 @@ class LeasePort(Protocol):
         """Record ``who``, a description of the lease's holder, for the error message if a wait times out."""
 
     def who(self) -> str | None:
-        """Describe, for messages, the transaction that has the lock on this node. Return None if there is none."""
+        """Describe, for messages, the transaction that has the write lock on this node, or return None."""
 
     def spare(self) -> None:
         """Release the lease if no transaction uses it, so that an autocommit write of this node need not wait.

@@ -44,7 +44,7 @@ class Behind(Exception):
 
 
 class WriteLock(Latch[int | WriteLockDenied]):
-    """A transaction's request to use the speculative connection, and the transaction's state while it has the lock.
+    """A transaction's request for the write lock, and the transaction's state while it holds that lock.
 
     A waiting thread receives the log index that must be applied first, or a :class:`WriteLockDenied`. Points in time
     are monotonic seconds. The following attributes describe the transaction:
@@ -60,8 +60,7 @@ class WriteLock(Latch[int | WriteLockDenied]):
 
     - ``lost`` is the reason why the write lock was revoked.
     - ``meets_locks`` means that other transactions may have row locks.
-    - ``moved`` means that the speculative connection was rolled back during the write lock in order to apply an
-      entry.
+    - ``moved`` means that the speculative connection was rolled back to apply an entry, while the lock was held.
     - ``needs_committed`` means that the transaction must not run on top of COMMITs that are still under way.
     """
 
@@ -141,7 +140,7 @@ class LeaseQueue:
     The lease belongs to the node, and passes from one local transaction to the next without a message to the leader.
     If no transaction waits, the node keeps the lease until another node requests it or the host releases it. When
     other nodes wait, a run ends after the time that the leader allows. ``finished`` is the time, in monotonic
-    seconds, when the latest write lock ended.
+    seconds, when the write lock was last released.
 
     Invariants: there is one holder at a time; a claim exists exactly while the node holds or awaits the lease; the
     release of a lease never overtakes a COMMIT that was sent under that lease.
@@ -159,12 +158,12 @@ class LeaseQueue:
     ) -> None:
         """Create the queue.
 
-        ``held`` is called, under the mutex, with the duration in seconds of each write lock that ends normally.
+        ``held`` is called, under the mutex, with the seconds that the write lock was held, at each normal release.
         """
         self._host = host
         self._held = held
         self._lease_timeout = inf if lease_timeout is None else lease_timeout
-        self._closes = inf  # when the last write lock must end, once the host is about to exit
+        self._closes = inf  # when the write lock must be free, once the host is about to exit
         self._mutex = threading.Lock()
         self._waiting: deque[WriteLock] = deque()
         self._holder: WriteLock | None = None
@@ -197,7 +196,7 @@ class LeaseQueue:
 
     @property
     def holder(self) -> WriteLock | None:
-        """The write lock that currently has the lease, or None. Any thread may read this."""
+        """The request that now holds the write lock, or None. Any thread may read this."""
         return self._holder
 
     @property
@@ -233,9 +232,9 @@ class LeaseQueue:
         return is_queued
 
     def begin(self, write_lock: WriteLock, index: int) -> bool:
-        """Return whether a granted write lock may begin, now that this node has applied the log up to ``index``.
+        """Return whether a granted transaction may begin, now that this node has applied the log up to ``index``.
 
-        If the term or the grant has changed meanwhile, the write lock goes back to the front of the queue, and the
+        If the term or the grant has changed meanwhile, the request goes back to the front of the queue, and the
         caller must wait again. A grant is only valid in its term, because a new leader may have replaced the entry at
         ``index``. The writes that the transaction must see may then come later in the log.
         """
@@ -252,7 +251,7 @@ class LeaseQueue:
             return False
 
     def finish(self, write_lock: WriteLock) -> None:
-        """End the write lock after the transaction has sent its COMMIT or rolled back. A second call is harmless."""
+        """Release the write lock once the holder has sent its COMMIT or rolled back. A second call is harmless."""
         with self._mutex:
             if self._holder is write_lock:
                 self.finished = monotonic()
@@ -266,11 +265,10 @@ class LeaseQueue:
         return self._ends is not None
 
     def defer(self, write_lock: WriteLock) -> None:
-        """Put a granted lock back at the front of the queue, because this node is still applying earlier entries.
+        """Put a granted request back at the front of the queue, because this node is still applying earlier entries.
 
         Meanwhile the leader may grant the lease to nodes that queued later, and grants the lease to this node again
-        once the index is applied. No COMMIT was sent under the lease, since the write lock's transaction has not
-        begun.
+        once the index is applied. No COMMIT was sent under the lease, since the transaction has not begun.
         """
         with self._mutex:
             held = self._holder is write_lock
@@ -285,7 +283,7 @@ class LeaseQueue:
             self._next()
 
     def leave(self, write_lock: WriteLock) -> str | None:
-        """Remove the write lock from the queue. Return a description of the lease's holder, if known."""
+        """Remove a request from the queue. Return a description of the lease's holder, if known."""
         with self._mutex:
             if self._holder is write_lock:
                 self._holder = None
@@ -296,7 +294,7 @@ class LeaseQueue:
         return self._elsewhere if holder is None else str(holder)
 
     def stolen(self, write_lock: WriteLock) -> None:
-        """Drop the lease, because the leader refused this write lock's COMMIT and reported another holder."""
+        """Drop the lease, because the leader refused this transaction's COMMIT and reported another holder."""
         with self._mutex:
             if self._claim == write_lock.claim:
                 self._drop()
@@ -356,7 +354,7 @@ class LeaseQueue:
                 self._watchers.pop(watcher, None)
 
     def close_after(self, seconds: float) -> None:
-        """Grant no more write locks, and have the holder yield unless it ends within ``seconds``. Any thread."""
+        """Stop granting the write lock, and have the holder yield unless it ends within ``seconds``. Any thread."""
         with self._mutex:
             self._closes = monotonic() + seconds
             self._wake_watcher()
@@ -513,7 +511,7 @@ class LeaseQueue:
             return True
 
     def revoke(self, write_lock: WriteLock, why: str) -> None:
-        """Revoke the write lock of a holder that blocks other work, and grant the next write lock. Loop thread."""
+        """Revoke the write lock of a holder that blocks other work, and grant it to the next waiter. Loop thread."""
         with self._mutex:
             if self._holder is write_lock:
                 self._lose(write_lock, why)
@@ -534,7 +532,7 @@ def take_write_lock(
     :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets the write lock.
 
     Return the log index, or a :class:`WriteLockDenied`. ``left()`` returns the seconds that remain. If the time runs
-    out, return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT write lock would
+    out, return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT request would
     have to wait.
     """
     index, grace_seconds = 0, UNUSABLE_LEASE_SECONDS
@@ -546,7 +544,7 @@ def take_write_lock(
         if not isinstance(granted, int):
             return granted
         index = granted
-        # In a long queue, each write lock comes at the last moment, and must still get to apply the latest entry.
+        # In a long queue, each grant comes at the last moment, and the node must still apply the latest entry.
         at_least = monotonic() + UNUSABLE_LEASE_SECONDS
         while not applied.wait(index, _at_most(grace_seconds, left, at_least)):
             if left() <= 0:

@@ -37,7 +37,7 @@ class MemberLookup(NodePart):
     """The periodic search for other nodes, for example in DNS, while this node waits to join a cluster.
 
     The result goes to the Raft driver, and may be wrong or incomplete. It is used to find a member that can admit
-    this node, and to found a cluster if it names exactly the expected number of nodes, including this one.
+    this node, and to bootstrap a cluster if it names exactly the expected number of nodes, including this one.
     :meth:`RaftDriver.meet` explains why that is safe. Once the log lists the members, the search stops, and their
     host names are only resolved at each connection.
 
@@ -104,7 +104,7 @@ class MemberLookup(NodePart):
 
 
 def weigh(named: frozenset[str], own: str, expect: int | None) -> tuple[bool, str | None]:
-    """Return whether the nodes that a lookup has found (``named``) may found a new cluster, and if not, why.
+    """Return whether the nodes that a lookup has found (``named``) may bootstrap a new cluster, and if not, why.
 
     They may if there are exactly ``expect`` of them, and they include this node (``own``) and at least one other. The
     reason is None if the operator need not be informed.

@@ -46,7 +46,7 @@ TRANSFER_TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 3600.0
 """The time, in seconds, for which priorities are ignored after an operator has transferred the leadership."""
 _IN_TRANSIT_SECONDS = 5.0
-"""The timeouts, in seconds, for a report's travel time when members share how long priorities remain ignored.
+"""The margin, in seconds, for a report's travel time when members share how long priorities remain ignored.
 
 After a manual transfer, each member reports the remaining time. This node adopts a reported time only if that exceeds
 its own by this much. Otherwise every exchange of reports would extend the time.

@@ -38,7 +38,7 @@ class EndResult(NamedTuple):
 class Transactions:
     """The registry of the open write transactions in this node's processes, which an operator can list and end.
 
-    A transaction keeps its id when it gives up the write lock and requests another, so an ended transaction cannot
+    A transaction keeps its id when it gives up the write lock and requests it again, so an ended transaction cannot
     begin again. No method waits. Only the loop thread lists and ends transactions, and the other methods are
     thread-safe.
     """
@@ -64,7 +64,7 @@ class Transactions:
             self._open[write_lock.author.transaction] = write_lock
 
     def over(self, write_lock: WriteLock, how: str) -> None:
-        """Record that a transaction's lock is over. ``how`` is the outcome, in words. A second call is harmless."""
+        """Record that a write lock request is over. ``how`` is the outcome, in words. A second call is harmless."""
         name = write_lock.author.transaction
         with self._mutex:
             if self._open.get(name) is write_lock:
@@ -72,7 +72,7 @@ class Transactions:
                 self._over.append((name, YIELDED if write_lock.timer.yields else how))
 
     def open_write_locks(self) -> list[WriteLock]:
-        """Return the write locks that are awaited or held, or whose COMMITs are under way."""
+        """Return the requests that await or hold the write lock, or whose COMMITs are under way."""
         with self._mutex:
             return list(self._open.values())
 

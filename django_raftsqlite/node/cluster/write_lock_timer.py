@@ -14,11 +14,11 @@ PINNING_FACTOR = 20
 
 
 class WriteLockTimer:
-    """The timers of one write lock. Only this class writes them, and any thread may read them.
+    """The timers of one holder of the write lock. Only this class writes them, and any thread may read them.
 
     Times are monotonic seconds. The transaction's thread reports its work:
 
-    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the write lock is about to end so.
+    - ``timeouts`` has the policy and the time limits, and ``yields`` means that the holder is about to yield.
     - ``ran`` means that a statement has begun, ``busy`` that one is running, and ``used`` is the last activity.
     - ``worked`` is the total of the work, and ``replay`` what it would take to repeat the work now on the speculative
       connection.
@@ -84,7 +84,7 @@ class WriteLockTimer:
         return self.urgency
 
     def stay(self, timeouts: LockTimeouts) -> None:
-        """Record that the transaction continues the write lock, with these limits."""
+        """Record that the transaction keeps the write lock, with these limits."""
         self.timeouts, self.urgency, self.yields = timeouts, Urgency.NONE, False
 
     # ---- the lease queue
@@ -105,7 +105,7 @@ class WriteLockTimer:
     def ask_if_due(self, now: float, lease_timeout: float, closes: float) -> float:
         """Return the time at which to ask the transaction to yield. If that has come, record the request.
 
-        ``closes`` is the time by which the host must end all write locks.
+        ``closes`` is the time by which the host needs the write lock to be free.
         """
         blocks, limit = self._wanted_since < inf, self.limit(lease_timeout, closes)
         working = self.busy or not self.ran or self.yields

@@ -14,14 +14,14 @@ from ..status_types import WriteLockStatus
 
 
 def write_lock_report(queue: LeaseQueue, sequencer: Sequencer) -> WriteLockReport:
-    """Return what a node tells the others about its own write locks. The leader also counts direct writes."""
+    """Return what a node tells the others about its use of the write lock. The leader also counts direct writes."""
     write_lock = queue.holder
     holder = ("", "") if write_lock is None else (write_lock.author.transaction, target_table(write_lock.what))
     return round(queue.utilization(), 3), len(queue) + sequencer.count_writes(), *holder
 
 
 def write_lock_status(reports: Iterable[WriteLockReport], waits: Iterable[Wait]) -> WriteLockStatus:
-    """Add up the members' locks, and find the longest queue, for the lock or for one transaction's rows."""
+    """Add up the members' reports, and find the longest queue, for the write lock or for one transaction's rows."""
     waiters = Counter({wait.waiter: (wait.holder, wait.table) for wait in waits}.values())
     deferred = waiters.pop(("", ""), 0)
     shares, queued, transactions, tables = zip(*reports, strict=True)

@@ -71,7 +71,7 @@ def _finish(connection: Any, progress: Progress) -> None:
 
 
 def _build(filer: Filer, look_up: catalog.LookUp, index: Index, progress: Progress) -> None:
-    """File rows until an index serves. Rows that the site writes meanwhile are left to the maintenance."""
+    """Add rows to an index until it serves. Rows that the site writes meanwhile are left to maintenance."""
     left = index.pending(look_up) if index.serving else count_rows(look_up, index)
     if index.building and not index.serving:
         left = max(left - index.building.rows, 0)

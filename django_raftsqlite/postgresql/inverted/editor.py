@@ -81,7 +81,7 @@ def reconcile(editor: Any, *, creates: bool) -> None:
 
 
 def _forget(look_up: LookUp, definition: catalog.Definition) -> None:
-    """Remove an index. Its entries may be many, and are left to the maintenance."""
+    """Remove an index. Its entries may be many, and are left to maintenance."""
     for name in definition.triggers:
         look_up(f"DROP TRIGGER IF EXISTS {name}")
     for table in (INDEXES, PENDING):

@@ -368,7 +368,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         self._follow_members()
 
     def found(self, members: Members) -> None:
-        """Found a cluster with ``members``, in a log that has no configuration yet."""
+        """Bootstrap a cluster with ``members``, in a log that has no configuration yet."""
         self.log.found(members)
         self._follow_members()
 
@@ -428,7 +428,7 @@ class Consensus(SyncObj):  # type: ignore[misc]
         return self._append(CONFIGURATION + members.encode())
 
     def append_abort_record(self, step: AbortPhase, subject: int, payload: bytes) -> None:
-        """Append a record, which proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
+        """Append a record that proposes, finalizes or withdraws an abort of the log entry at index ``subject``.
 
         Nothing happens unless this member leads.
         """

@@ -28,7 +28,7 @@ _CONTACTS = "contacts"
 _UNRECOGNIZED = "estranged"
 """The metadata key that is set when this node learns that the cluster exists but has not admitted this disk.
 
-Either the node's disk was replaced, or the node was about to found a cluster that already exists. The value is the
+Either the node's disk was replaced, or the node was about to bootstrap a cluster that exists. The value is the
 index of the cluster's configuration at that time, or 1 if unknown.
 """
 _REMOVED = "removed"
@@ -82,7 +82,7 @@ class Admission:
     def unrecognized(self) -> bool:
         """Whether this node awaits admission after learning that the cluster exists but has not admitted this disk.
 
-        Either the node's disk was replaced, or the node was about to found a cluster that already exists.
+        Either the node's disk was replaced, or the node was about to bootstrap a cluster that exists.
         """
         return bool(self._log.get_meta(_UNRECOGNIZED)) and not self.admitted_at
 

@@ -11,7 +11,7 @@ from .admission import Admission
 
 
 class Bootstrapping:
-    """Keeps an initial member with a lost disk from starting a second cluster, or electing one that lacks entries.
+    """Keeps an initial member with a lost disk from starting a second cluster, or electing an outdated leader.
 
     An initial member cannot distinguish a lost disk from a first start, so the rules apply to both (ADR 11). The
     rules end when the log receives an entry. This object belongs to the loop thread.
@@ -41,7 +41,7 @@ class Bootstrapping:
     def missing(self) -> frozenset[str]:
         """Return the members that are not connected yet. A new cluster elects no leader until all are connected.
 
-        Otherwise a majority of nodes with new disks would found an empty cluster beside the old one, whose data the
+        Otherwise a majority of nodes with new disks would start an empty cluster beside the old one, whose data the
         other members still have. The rule also protects initial members whose DNS lookups returned different lists of
         initial members. A node commits to one list permanently, so two lists that share a node cannot both become a
         cluster.
@@ -53,7 +53,7 @@ class Bootstrapping:
         return self._config.founding_delay > 0 and self.in_progress and not self._others
 
     def callers(self) -> frozenset[str]:
-        """Return the nodes that have tried to connect while this node waits to found a single-node cluster.
+        """Return the nodes that have tried to connect while this node waits to bootstrap a single-node cluster.
 
         Such a node lists this address as a member. So a cluster exists already, and this node must not found another.
         """

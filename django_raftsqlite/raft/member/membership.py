@@ -332,8 +332,7 @@ class Membership:
                 continue
             if member is not None and not member.id and peer not in peers.strangers:
                 continue  # The leader is about to record this peer's id.
-            # After `raft add`, a node whose peers setting differs from the initial members would wait to found a
-            # cluster.
+            # After `raft add`, a node whose peers setting differs from the initial members would wait to bootstrap.
             expected = member is not None and not member.id and not members.bootstrapping
             if members.recognises(peer, peers.id_of(peer)) and not expected:
                 continue  # The session began before the peer was admitted, and is about to restart.

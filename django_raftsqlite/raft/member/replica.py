@@ -49,7 +49,7 @@ class Replica:
     entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     The public parts are ``admission``, ``bootstrapping`` and ``membership`` (the cluster's members),
-    ``leadership_transfer`` (leadership transfer), ``installation`` (snapshots), ``read_lease``, ``grants`` and
+    ``leadership_transfer``, ``installation`` (snapshots), ``read_lease``, ``grants`` and
     ``holders`` (read leases), and ``condition`` (the member's visible state). Sessions, the outbox, elections, reads
     and pings are private. A message that promises durability is only sent after :meth:`flush` or :meth:`tick` has
     synced the log.

@@ -169,7 +169,7 @@ class Transport:
     def renew(self) -> None:
         """Close all connections, so that each peer is dialled again with a new handshake.
 
-        This is needed when the old handshakes are outdated, usually because this node has just joined or founded a
+        This is needed when the old handshakes are outdated, usually because this node has just joined or started a
         cluster.
         """
         for session in list(self._all):

@@ -81,7 +81,7 @@ def verdicts(abort_records: Iterable[AbortRecord], committed: int) -> dict[int, 
 def commit_index_for_follower(abort_records: Iterable[AbortRecord], committed: int, held: int) -> int:
     """Return the commit index to send to a follower whose log ends at index ``held``.
 
-    If the follower lacks an abort record about aborting some entry, the result stays below that entry. Otherwise the
+    If the follower lacks an abort record about some entry, the result stays below that entry. Otherwise the
     follower would apply the entry without knowing of the abort.
     """
     return min(

@@ -188,7 +188,7 @@ class StatementCounters:
     """The values of `changes()`, `total_changes()` and `last_insert_rowid()` on one connection.
 
     The values must not depend on the connection's history, which differs between nodes (after restarts) and between
-    the speculative connection and apply connections. So every transaction begins with all counters at 0
+    the speculative and apply connections. So every transaction begins with all counters at 0
     (:meth:`restart`). A statement that reads a counter carries the values from the connection that issued it
     (:meth:`continue_from`). This class replaces the first two SQL functions. For `last_insert_rowid()`, it sets
     SQLite's own value.

@@ -135,7 +135,7 @@ def test_an_id_that_was_read_as_text_conflicts_and_is_known_to_retry(node, first
         first.commit()
 
 
-def test_an_id_that_was_read_is_kept_after_an_earlier_revalidate_and_a_savepoint(node, first, second):
+def test_an_id_that_was_read_is_kept_after_an_earlier_revalidation_and_a_savepoint(node, first, second):
     first.execute("SAVEPOINT s")
     for name in "abc":
         first.execute("INSERT INTO Item (name) VALUES (?)", (name,))

@@ -1,4 +1,4 @@
-"""Long work beside other writers: who leaves the write lock, who waits for how long, and what is logged."""
+"""Long work beside other writers: who yields the write lock, who waits for how long, and what is logged."""
 
 from __future__ import annotations
 

@@ -244,7 +244,7 @@ def test_the_wait_for_the_write_lock_outlasts_the_timeout_unless_the_cluster_is_
 
 
 @under_the_lease
-def test_the_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
+def test_a_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict(site, monkeypatch):
     holder, begin = site.begin(FIRST), site.node.begin
 
     def late_and_lost(*arguments, **options):

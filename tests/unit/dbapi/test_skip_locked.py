@@ -187,7 +187,7 @@ def test_a_row_that_was_locked_and_is_another_ones_now_is_a_conflict(db: dbapi.C
     assert rows(db, "SELECT count(*) FROM job WHERE state = 'new'") == [(1,)]
 
 
-def test_the_write_lock_that_is_lost_during_the_look_is_taken_again(
+def test_a_write_lock_that_is_lost_during_the_look_is_taken_again(
     db: dbapi.Connection, node: DirectNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether the lease is gone, or only what lay below was applied."""

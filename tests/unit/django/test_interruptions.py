@@ -128,7 +128,7 @@ def pause(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
 
 def test_a_wait_for_the_write_lease_that_is_interrupted_leaves_the_queue() -> None:
-    """Else the write lock would come, and nobody would ever end it: a test database's lease has no time limit."""
+    """Else the write lock would be granted, and never released: a test database's lease has no time limit."""
     locked, enough = threading.Event(), threading.Event()
 
     def hold() -> None:

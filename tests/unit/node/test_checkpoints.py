@@ -28,7 +28,7 @@ LIMIT = 1024 * 1024
 
 
 class Rig:
-    """A state machine, a arbiter, and the checkpoints on a clock of their own."""
+    """A state machine, an arbiter, and the checkpoints on a clock of their own."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self.replica = Replica(path)

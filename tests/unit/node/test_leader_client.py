@@ -38,7 +38,7 @@ WALL = 1_700_000_000_000
 
 
 class Port:
-    """One member's host and consensus layer, reduced to what the core and the write locks ask of them."""
+    """One member's host and consensus layer, reduced to what the core and the lease queue ask of them."""
 
     term = payload_term = 0
     lineage = b""
@@ -459,7 +459,7 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
 
 
 def send_commit(cluster: Cluster, address: str, write_lock: WriteLock) -> None:
-    """The author's thread has sent a COMMIT and ended the write lock; the loop has not come to it yet."""
+    """The author's thread has sent a COMMIT and released the write lock; the loop has not come to it yet."""
     attempt = cluster.request(address, b"commit", lease=write_lock.claim)
     cluster.calls.append(lambda: cluster.submit(address, attempt))
     cluster.turns[address].finish(write_lock)

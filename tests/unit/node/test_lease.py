@@ -25,7 +25,7 @@ from tests.support.clocks import set_time
 
 
 class Leader(Host):
-    """What the write locks say to the leader, and its answers."""
+    """What the lease queue says to the leader, and its answers."""
 
     term = 1
 
@@ -160,7 +160,7 @@ def test_a_holder_elsewhere_is_named_too_and_the_claim_of_the_last_who_waits_is_
     assert not leader.grant(), "a grant that comes too late is not wanted"
 
 
-def test_the_write_lock_whose_waiter_has_gone_is_passed_over(leader: Leader) -> None:
+def test_a_request_whose_waiter_has_gone_is_passed_over(leader: Leader) -> None:
     first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
@@ -211,7 +211,7 @@ def test_a_lease_that_was_taken_away_is_lost_for_its_holder_and_asked_for_again_
     assert leader.turns.holder is second, "the end of one who lost his turn is nobody else's"
 
 
-def test_a_new_leader_is_asked_again_before_the_next_write_lock_but_the_running_one_goes_on(leader: Leader) -> None:
+def test_a_new_leader_is_asked_again_before_the_next_transaction_but_the_running_one_goes_on(leader: Leader) -> None:
     first, second = write_lock("first"), write_lock("second")
     for each in (first, second):
         leader.turns.take(each)
@@ -276,7 +276,7 @@ def test_what_a_deposed_leader_granted_is_not_begun_with(leader: Leader) -> None
     assert leader.turns.begin(second, 9)
 
 
-def test_the_write_lock_that_waits_again_keeps_its_place_and_begins_with_what_the_next_leader_grants(
+def test_a_transaction_that_waits_again_keeps_its_place_and_begins_with_what_the_next_leader_grants(
     leader: Leader,
 ) -> None:
     first, second = granted_by_a_leader_that_was_deposed(leader)
@@ -368,7 +368,7 @@ def test_nothing_is_lent_when_nobody_wants_it() -> None:
     assert leader.deferred == [] and next(ends, None) is None, "it waited for as long as it could"
 
 
-def test_the_write_lock_that_is_refused_or_does_not_come_is_told(leader: Leader) -> None:
+def test_a_waiter_learns_that_the_write_lock_is_refused_or_not_granted_in_time(leader: Leader) -> None:
     turns = leader.turns
     assert take_write_lock(turns, write_lock("first"), Applied(7), lambda: 0.0) is None
     turns.refused(leader.asked[0], "failed", "its disk is full")

@@ -303,7 +303,7 @@ def test_a_commit_never_says_that_the_host_was_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [StatementError(787, "FOREIGN KEY constraint failed"), Moved()])
-def test_what_was_found_on_scratch_leaves_the_session_open_and_the_next_commit_has_another_number(
+def test_what_a_dry_run_found_leaves_the_session_open_and_the_next_commit_has_another_number(
     tmp_path: Path, error: Exception
 ) -> None:
     backend = FakeBackend(error, DONE)

@@ -32,7 +32,7 @@ NOBODY_WAITS = lambda: 0.0  # noqa: E731
 
 
 class Arbiter:
-    """A arbiter over a real file, and a log that the test appends to."""
+    """An arbiter over a real file, and a log that the test appends to."""
 
     def __init__(self, path: Path) -> None:
         self.replica = Replica(path)
@@ -51,7 +51,7 @@ class Arbiter:
         return ran
 
     def commit(self, write_lock: WriteLock, base: Base, sql: str) -> Request:
-        """Run a statement, and send it as this write lock's COMMIT."""
+        """Run a statement, and send it as this transaction's COMMIT."""
         sent = statement(sql)._replace(expect=result_digest(0, self.run(write_lock, sql)))
         self.replica.sequence += 1
         request_id = RequestId(ORIGIN, self.replica.sequence)

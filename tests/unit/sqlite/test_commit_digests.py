@@ -31,7 +31,7 @@ def replica(make_replica: Callable[..., Replica]) -> Replica:
 
 
 class Author:
-    """Runs dry runs; ``sent`` is what was committed, ``seen`` what was told of it."""
+    """Does dry runs; ``sent`` is what was committed, ``seen`` what was told of it."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica

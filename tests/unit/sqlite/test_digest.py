@@ -54,7 +54,7 @@ def test_a_large_value_is_not_held_at_once(connection: SQLiteConnection) -> None
     connection.close()
 
 
-def test_other_threads_have_the_write_lock_while_many_changes_are_hashed(connection: SQLiteConnection) -> None:
+def test_other_threads_run_while_many_changes_are_hashed(connection: SQLiteConnection) -> None:
     """The node's loop is one of them: without its heartbeats the group elects another leader."""
     recorder = recorded(connection, MANY.format(200_000))
     stop = threading.Event()
@@ -74,7 +74,7 @@ def test_other_threads_have_the_write_lock_while_many_changes_are_hashed(connect
         return len(turns) - before
 
     try:
-        enough = any(had() > 5 for _ in range(10))  # a busy machine may have no write lock to give for a while
+        enough = any(had() > 5 for _ in range(10))  # a busy machine may have no time slice to give for a while
     finally:
         stop.set()
         thread.join()

@@ -164,7 +164,7 @@ class Author:
             self.interact(step)
 
     def interact(self, step: Interactive) -> None:
-        """Run the script in the dry run, keep the net writes with what was seen, and replicate them."""
+        """Run the script speculatively, keep the net writes with what was seen, and replicate them."""
         pragmas = {"defer_foreign_keys": 1} if step.deferred else {}
         base = self.speculative.begin(pragmas)
         writes: list[Statement] = []
