@@ -32,6 +32,7 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.process.cluster import ROOT
+from tests.support import setups
 
 from ..common.redis import REDIS, RedisMissing, redis
 
@@ -117,8 +118,8 @@ def set_up(folder: Path, port: int | None) -> list[str]:
         },
         DATABASES={
             "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / "plain.sqlite3", "OPTIONS": plain},
-            "cache": {"ENGINE": "django_raftsqlite", "NAME": folder / "cache.sqlite3"},
-            "site": {"ENGINE": "django_raftsqlite", "NAME": folder / "site.sqlite3"},
+            "cache": {"ENGINE": "django_raftsqlite", "NAME": folder / "cache.sqlite3", "OPTIONS": {**setups.SQLITE}},
+            "site": {"ENGINE": "django_raftsqlite", "NAME": folder / "site.sqlite3", "OPTIONS": {**setups.SQLITE}},
         },
     )
     django.setup()

@@ -17,7 +17,6 @@ import time
 from pathlib import Path
 
 from tests.process.cluster import ROOT, Cluster, ClusterNode
-from tests.support.setups import BACK_TO_BARE
 
 from ..common.redis import RedisMissing, redis
 
@@ -43,9 +42,7 @@ def main() -> None:
             ports[THEIRS] = stack.enter_context(redis(folder))
         except RedisMissing as error:
             print(f"Redis is left out: {error}")
-        cluster = Cluster(
-            folder, module="tests.process.channel_verbs", election_timeout=3, timeout=60, **BACK_TO_BARE
-        )
+        cluster = Cluster(folder, module="tests.process.channel_verbs", election_timeout=3, timeout=60)
         stack.callback(cluster.destroy)
         cluster.start(migrate=False)
         nodes = [cluster.wait_leader(), *cluster.followers()]

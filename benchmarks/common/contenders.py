@@ -141,8 +141,8 @@ class Field:
         return worker
 
     def group(self, size: int, *, fill: bool = True, **options: Any) -> Cluster:
-        """A started group with data in it."""
-        options = setups.BACK_TO_BARE | options
+        """Return a started cluster in the SQLite setup, with data in it."""
+        options = setups.BACK_TO_BARE | setups.SQLITE | options
         cluster = Cluster(self.folder / f"group{len(self._clusters)}", size, module=WORKER, **options)
         self._clusters.append(cluster)
         cluster.start(migrate=False)

@@ -16,7 +16,6 @@ from pathlib import Path
 
 from tests.process.cluster import ROOT, Cluster, ClusterNode, wait_until
 from tests.process.proxy import Network
-from tests.support.setups import BACK_TO_BARE
 
 from ..common.contenders import WORKER, Contender, worker_of
 
@@ -33,7 +32,7 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-distance-", dir=options.dir)))
         network = stack.enter_context(contextlib.closing(Network()))
-        cluster = Cluster(folder, module=WORKER, timeout=30, **BACK_TO_BARE)
+        cluster = Cluster(folder, module=WORKER, timeout=30)
         stack.callback(cluster.destroy)
         network.install(cluster)
         cluster.start()

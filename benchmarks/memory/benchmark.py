@@ -16,7 +16,6 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.process.cluster import ROOT, Cluster
-from tests.support.setups import BACK_TO_BARE
 
 from ..common.contenders import Field, worker_of
 
@@ -83,7 +82,7 @@ def main() -> int:
     options = parser.parse_args()
     options.dir.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="bench-memory-", dir=options.dir) as folder:
-        cluster = Cluster(Path(folder), options.nodes, module="benchmarks.memory.worker", timeout=60, **BACK_TO_BARE)
+        cluster = Cluster(Path(folder), options.nodes, module="benchmarks.memory.worker", timeout=60)
         try:
             cluster.start()
             cluster[0].call("ballast", mebibytes=4)  # fills SQLite's page cache, which is no leak

@@ -18,7 +18,6 @@ from rich.table import Table
 
 from tests.process.cluster import Cluster, ClusterNode
 from tests.process.migrating import Project, finish, prices
-from tests.support.setups import BACK_TO_BARE
 
 TIMEOUT_SECONDS = 3600.0
 CHANGES = {
@@ -48,7 +47,7 @@ def main() -> None:
 def pauses(rows: int, code: str) -> list[float]:
     """Return the longest write during each change. ``code`` is put into each migration."""
     with tempfile.TemporaryDirectory(prefix="migrations-") as folder, closing(Project(Path(folder))) as project:
-        cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3, **BACK_TO_BARE)
+        cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3)
         try:
             cluster.start(migrate=False)
             project.add(f'migrations.RunSQL("{prices(rows)}")')

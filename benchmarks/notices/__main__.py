@@ -17,7 +17,6 @@ import time
 from pathlib import Path
 
 from tests.process.cluster import ROOT, Cluster, Worker
-from tests.support.setups import BACK_TO_BARE
 
 from ..common.redis import REDIS, RedisMissing, redis
 
@@ -39,7 +38,7 @@ def main() -> None:
     options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-notices-", dir=options.dir)))
-        cluster = Cluster(folder, module="benchmarks.notices.verbs", election_timeout=3, **BACK_TO_BARE)
+        cluster = Cluster(folder, module="benchmarks.notices.verbs", election_timeout=3)
         stack.callback(cluster.destroy)
         cluster.start(migrate=False)
         leader, (one, other) = cluster.wait_leader(), cluster.followers()
