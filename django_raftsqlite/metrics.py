@@ -209,7 +209,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _histogram(
         "lease_wait_seconds",
-        "How long a transaction waited for its turn under the write lease, whether it got it or gave up.",
+        "How long a transaction waited for the write lock, whether it got it or gave up.",
         "lease_wait",
     ),
     _histogram(

@@ -1,4 +1,4 @@
-"""Yielding: how a transaction ends the write lock before its COMMIT, and keeps the ids of its new rows."""
+"""Yielding: how a transaction releases the write lock before its COMMIT, and keeps the ids of its new rows."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from .waiting.local_reads import LocalReads
 FIRST_PAUSE_SECONDS = 0.003
 """The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
 UNSEEN_SECONDS = 0.1
-"""The longest time for which a transaction reads locally, and so does not learn whether it still has the lock."""
+"""The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
 WORK_UNIT = 100
 """The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
 JOB_WORK = 1000
@@ -52,8 +52,8 @@ class CooperativeTransaction(Transaction):
     concurrent transaction may be idle for milliseconds, and any other for ``lease_timeout``. A transaction that takes
     locks is also asked after a longer pause if nobody waits.
 
-    The next statement revalidates the transaction, which must then return the same ids for its new rows. So the write
-    lock ends with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten
+    The next statement revalidates the transaction, which must then return the same ids for its new rows. So it
+    yields with a COMMIT that only raises the AUTOINCREMENT counters, and the INSERTs in the script are rewritten
     to name their ids.
 
     If other transactions have row locks, each statement's access set is compared with them. If the policy
@@ -142,7 +142,7 @@ class CooperativeTransaction(Transaction):
 
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
         if self.state is Phase.YIELDED:
-            raise LeaseLost("the transaction has stepped aside")
+            raise LeaseLost("the transaction has yielded the write lock")
         if self._own_locks is None:
             session.commit(statements, timeout=self._timeout, fences=self._fences)
             return

@@ -395,7 +395,7 @@ class Transaction(ABC):
                     reason=self._reason,
                     timeout=timeout,
                     nowait=nowait,
-                    timeouts=self._timeouts_for_host(),
+                    allowance=self._timeouts_for_host(),
                     author=author,
                 )
             except Ended as error:

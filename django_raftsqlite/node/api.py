@@ -534,7 +534,7 @@ class Node(Protocol):
         reason: str,
         timeout: float,
         nowait: bool = False,
-        timeouts: LockTimeouts = UNLIMITED,
+        allowance: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> WriteSession:
         """Wait for the write lease, and return a session that runs a transaction on the newest state.

@@ -303,7 +303,7 @@ class Calls:
         return self.begin_turn(write_lock, pragmas, timeout=timeout)
 
     def begin_turn(self, write_lock: WriteLock, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
-        """Wait until ``write_lock`` holds the write lease, and return a session that runs the transaction.
+        """Wait until ``write_lock`` is granted, and return a session that runs the transaction.
 
         The transaction may belong to this process or to an attached one. ``write_lock`` must not have been queued
         yet.
@@ -333,7 +333,7 @@ class Calls:
             raise
 
     def abandon(self, write_lock: WriteLock, how: str) -> None:
-        """End the write lock, whether it is queued, held or already over. ``how`` is its outcome, in words."""
+        """End a request for the write lock, whether queued, granted or over. ``how`` is its outcome, in words."""
         self._arbiter.leave(write_lock)
         self._lease_queue.leave(write_lock)
         self._transactions.over(write_lock, how)

@@ -160,14 +160,14 @@ class ProcessNode:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        timeouts: LockTimeouts = UNLIMITED,
+        allowance: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> ProcessSession:
         deadline = monotonic() + timeout
 
         def begin(backend: Backend, left: float) -> BackendSession:
             return backend.begin(
-                pragmas, reason=reason, timeout=left, nowait=nowait, timeouts=timeouts, author=author
+                pragmas, reason=reason, timeout=left, nowait=nowait, timeouts=allowance, author=author
             )
 
         with tracing.span(tracing.LEASE_WAIT, self.config):

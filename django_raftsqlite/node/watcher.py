@@ -43,7 +43,7 @@ class WriteLockWatcher:
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             if self._thread is None and not self._closed:
-                thread = threading.Thread(target=self._run, name="raftsqlite-turns", daemon=True)
+                thread = threading.Thread(target=self._run, name="raftsqlite-lock-watcher", daemon=True)
                 try:
                     start_thread(thread)
                     self._thread = thread
@@ -77,7 +77,7 @@ class WriteLockWatcher:
                 time.sleep(RETRY_SECONDS)
                 continue
             if (watched := self._watched.get(transaction)) is not None:
-                start_thread(threading.Thread(target=watched[0], name="raftsqlite-step-aside", daemon=True))
+                start_thread(threading.Thread(target=watched[0], name="raftsqlite-yield", daemon=True))
 
     def _await_need(self) -> bool:
         """Wait until a transaction is worth a poll. Return False if the thread should end instead."""

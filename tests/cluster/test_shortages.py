@@ -232,9 +232,9 @@ def test_concurrent_transactions_are_watched_again_after_a_shortage(trio, monkey
     monkeypatch.setattr(trio.host(0), "next_to_yield", lambda *_, **__: "one")
     with without_threads():
         watcher.watch("one", called.set, at_once=True)
-    with fails_once(threading.Thread, "start", NO_THREAD, thread="raftsqlite-turns"):
+    with fails_once(threading.Thread, "start", NO_THREAD, thread="raftsqlite-lock-watcher"):
         watcher.watch("one", called.set, at_once=True)
-    eventually(called.is_set, "the transaction steps aside")
+    eventually(called.is_set, "the transaction yields")
     watcher.forget("one")
 
 

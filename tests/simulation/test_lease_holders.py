@@ -61,7 +61,7 @@ def test_a_lock_ends_after_timeout_plus_apply_timeout():
         assert isinstance(cluster.do(cluster.third, insert).result, LeaseTimeout)
         cluster.let_pass(8.0)
         assert cluster.do(cluster.third, insert).result == "done"
-        assert cluster.end(holder).result == "done", "it has stepped aside, and kept its id"
+        assert cluster.end(holder).result == "done", "it has yielded, and kept its id"
 
 
 @pytest.mark.parametrize(("statements", "fixed"), [(("BEGIN", INSERT), False), (ASK_FOR_A_LOCK["immediate"], True)])
@@ -69,7 +69,7 @@ def test_lease_timeout_applies_without_a_lock_and_if_the_settings_name_it(statem
     with scripted(fixed_lease_timeout=fixed) as cluster:
         holder, waiter = holder_and_waiter(cluster, statements, pause=3.0)
         assert waiter.result == "done" and waiter.seconds < 1.0
-        assert cluster.end(holder).result == "done", "it has stepped aside, and kept its id"
+        assert cluster.end(holder).result == "done", "it has yielded, and kept its id"
 
 
 def test_a_lock_outlives_a_connection_that_is_reset():

@@ -178,7 +178,7 @@ class DirectNode:
         reason: str,
         timeout: float,
         nowait: bool = False,
-        timeouts: LockTimeouts = UNLIMITED,
+        allowance: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> DirectSession:
         self._fail()
@@ -187,7 +187,7 @@ class DirectNode:
         try:
             with self._applying:
                 self._store_counters(ANY_TABLE)
-                self._holder = DirectSession(self, self._speculative, dict(pragmas), timeouts, author)
+                self._holder = DirectSession(self, self._speculative, dict(pragmas), allowance, author)
                 self.lock_manager.set_lease(self._holder.claim, is_open=False)
         except BaseException:
             self._lease.release()

@@ -63,7 +63,7 @@ class Maintenance(NodePart):
         self._applier = applier
         self._archiver = archiver
         self._broken = False
-        self.worker = worker = Worker(f"raftsqlite-upkeep {config.name.name}", driver)
+        self.worker = worker = Worker(f"raftsqlite-maintenance {config.name.name}", driver)
         self._compaction = Compaction(
             driver,
             entries=config.log_entries,

@@ -120,7 +120,7 @@ def test_with_another_backend_it_is_a_plain_atomic(monkeypatch):
 def test_the_watchers_thread_ends_when_no_transaction_is_left():
     with concurrent():
         Event.objects.create(text="first")
-        (watcher,) = (each for each in threading.enumerate() if each.name == "raftsqlite-turns")
+        (watcher,) = (each for each in threading.enumerate() if each.name == "raftsqlite-lock-watcher")
     connections.close_all()
     watcher.join(30)
     assert not watcher.is_alive()
