@@ -237,8 +237,8 @@ bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to
 bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent; LEASES=1 with read leases.
 	$(BIN)/python -m benchmarks.failover $(if $(LEASES),--leases)
 
-bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower.
-	$(BIN)/python -m benchmarks.round_trips
+bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower: SETUP=sqlite.
+	$(BIN)/python -m benchmarks.round_trips $(if $(SETUP),--setup $(SETUP))
 
 bench-backups: $(INSTALLED)  ## Peak memory of a backup and of its restore: MEBIBYTES="200 2048" STORE="s3 google azure".
 	$(BIN)/python -W ignore -m benchmarks.backups --mebibytes $(or $(MEBIBYTES),200 2048) --store $(or $(STORE),s3)

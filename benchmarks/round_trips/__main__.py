@@ -1,6 +1,6 @@
 """How many network round trips each kind of write takes, on the leader and on a follower.
 
-``python -m benchmarks.round_trips [--repeats 6] [--dir FOLDER]``
+``python -m benchmarks.round_trips [--setup sqlite] [--repeats 6] [--dir FOLDER]``
 
 Three processes on this machine, with proxies that delay all traffic between them. The round trips of a call are the
 slope of its shortest time between a short and a long delay, so the speed of processor and disk cancels out.
@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from tests.process.cluster import ROOT, Cluster, ClusterNode
 from tests.process.proxy import Network
-from tests.support.setups import BACK_TO_BARE
+from tests.support import setups
 
 from ..common.contenders import WORKER
 
@@ -61,12 +61,14 @@ def main() -> None:
     )
     parser.add_argument("--repeats", type=int, default=6, help="of each call at each delay; the shortest counts")
     parser.add_argument("--dir", type=Path, default=ROOT / ".cache", help="where the databases are (.cache)")
+    parser.add_argument("--setup", choices=setups.BY_NAME, default="postgresql", help="default: %(default)s")
     options = parser.parse_args()
+    setup = setups.BACK_TO_BARE | setups.BY_NAME[options.setup]
     options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-trips-", dir=options.dir)))
         network = stack.enter_context(contextlib.closing(Network()))
-        cluster = Cluster(folder, module=WORKER, timeout=30, election_timeout=2, **BACK_TO_BARE)
+        cluster = Cluster(folder, module=WORKER, timeout=30, election_timeout=2, **setup)
         stack.callback(cluster.destroy)
         network.install(cluster)
         cluster.start()
