@@ -604,7 +604,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             locks.flush()
             with self._committed_state() as committed:
                 if read_base(committed.reader) == self._script_base:  # such a leader's first entry changes no row
-                    self._applied = committed.applied
+                    self._applied = max(committed.applied, locks.flushed_floor)
         session.commit(
             writes.statements(as_run=True),
             timeout=self._timeout,

@@ -244,7 +244,7 @@ def test_a_statement_whose_row_was_deleted_does_not_wait_for_that_rows_new_uniqu
         assert renamed.result == [] and renamed.seconds < 1
 
 
-@pytest.mark.parametrize("seed", [2, 22, 49, 101, 3540])
+@pytest.mark.parametrize("seed", [2, 22, 49, 101, 2714, 3540])
 def test_a_resent_commit_of_the_write_leases_holder_costs_nobody_a_row_lock(seed):
     assert run(for_lock_manager(seed)).violation is None
 
