@@ -568,13 +568,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
             super()._commit()
             return
         self._begin_statement()
-        is_long = self._write_set.unmerged >= 5 * write_set.MERGE_AT
-        if (
-            self.session is not None
-            and is_long
-            and not any(w.access_set.escalated for w in self._write_set.irregular)
-        ):
-            self._yield_if_certain()  # so that the writes are merged, which shortens the COMMIT
+        if self.session is not None and self._yields_before_commit():
+            self._yield_if_certain()
         while True:
             try:
                 if self.session is not None or self._write_set.irregular:
@@ -595,6 +590,13 @@ class ReadCommittedTransaction(CooperativeTransaction):
             else:
                 self._locks.committed()
                 return
+
+    def _yields_before_commit(self) -> bool:
+        """Return whether a COMMIT takes so long that waiting writers should go first, or its writes be merged."""
+        irregular = self._write_set.irregular
+        if self._write_set.unmerged >= 5 * write_set.MERGE_AT:
+            return not any(write.access_set.escalated for write in irregular)
+        return self._work >= JOB_WORK and self._pace.is_awaited and not irregular
 
     def _commit_with_lease(self) -> None:
         session, writes, locks = self._replayed_session(), self._write_set, self._locks

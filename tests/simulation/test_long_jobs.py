@@ -60,6 +60,14 @@ def test_a_request_with_several_writes_waits_for_a_job_only_once():
         assert not saving.over and len(cluster.end(saving).result) == 606
 
 
+def test_a_writer_that_waits_for_a_job_does_not_also_wait_for_its_commit():
+    with with_slow_returns() as cluster, mock.patch.object(pace.JobPace, "is_due", False):
+        saving = job(cluster, 300)
+        while not cluster.do(cluster.third, alone(FIRST)).seconds > 1:  # until the job has taken the write lease
+            assert not saving.over
+        assert not saving.over and len(cluster.end(saving).result) == 306
+
+
 @pytest.mark.parametrize(("away", "survives"), [(1.0, True), (4.5, False), (8.0, False)])
 def test_a_job_survives_only_a_quick_restart_of_its_node(away, survives):
     with with_slow_returns() as cluster:
