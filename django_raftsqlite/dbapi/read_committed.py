@@ -155,6 +155,8 @@ class ReadCommittedTransaction(CooperativeTransaction):
             except BaseException as error:
                 self._fail(error, may_go_on=nowait)
                 raise
+            finally:
+                self._node.admission.leave(self._id)
             self._note_duration(sql, monotonic() - began - (self._waited + self._locks.waited - waited))
             if isinstance(run.outcome, StatementError):
                 raise from_statement(run.outcome) from run.outcome
@@ -177,6 +179,9 @@ class ReadCommittedTransaction(CooperativeTransaction):
             self._lose(error)
 
     def _run_until_locked(self, run: LockingStatement, *, writes: bool, undone: bool, nowait: bool) -> None:
+        arrived = monotonic()
+        self._node.admission.enter(self._id, is_new=self.session is None and not self._locks)
+        self._waited += monotonic() - arrived
         self._begin_statement()
         if self.session is not None and self._pace.is_due:
             self._yield_if_certain()
@@ -243,7 +248,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
             rows = run.access_set.rows if run.access_set else ()
             before = self._write_set.read_before(rows, view.committed)
         self._pending_work = len(run.needed)
-        if not run.lock(applied):
+        if not run.lock(applied, self._make_room if self._node.admission.is_crowded else None):
             if writes:
                 self._forget_view()
             return None
@@ -272,7 +277,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 raise _NeedsLease
             if used is None or not is_automatic:
                 break
-            if not run.lock_with_ids(used, view.committed.applied, self._give_back) or self._view is None:
+            if not run.lock_with_ids(used, view.committed.applied, self._make_room) or self._view is None:
                 return False
             if run.provisional_ids() is None:
                 break
@@ -310,6 +315,11 @@ class ReadCommittedTransaction(CooperativeTransaction):
             raise
         finally:
             self._give_back()
+
+    def _make_room(self) -> None:
+        """Give up what other transactions could use, before a long wait."""
+        self._give_back()
+        self._node.admission.leave(self._id)
 
     def _give_back(self) -> None:
         view, self._view = self._view, None
@@ -567,6 +577,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         if not self._has_write_set:
             super()._commit()
             return
+        self._node.admission.enter(self._id)
         self._begin_statement()
         if self.session is not None and self._yields_before_commit():
             self._yield_if_certain()
@@ -637,6 +648,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
         with self._mutex:
             try:
                 if self._has_write_set:
+                    self._node.admission.leave(self._id)
                     self._view = None
                     self._node.views.discard(self)
                     self._forget_view()

@@ -44,7 +44,8 @@ messages of its own, create the part in ``host``, and enter it in ``HostedNode._
 
 The parts follow in import order: a part may import only from its own list item and from earlier ones.
 
-- ``status_types``: the keys and types of a node's status.
+- ``admission``: the queue of a process's new transactions in an overload.
+  ``status_types``: the keys and types of a node's status.
 - ``messages/``: all messages between members.
 - ``api``: the configuration, and the protocols that the layers above and these folders use.
   ``events``: the events that a node delivers to the application.

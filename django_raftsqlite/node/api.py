@@ -20,6 +20,7 @@ from ..sqlite.entry import Answer, Base, Fence, Outcome, Preconditions, Result, 
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
+from .admission import AdmissionControl
 from .events import Observer
 from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .requests import Request
@@ -466,6 +467,10 @@ class Node(Protocol):
     @property
     def views(self) -> ViewPool:
         """Private views of the node's file."""
+
+    @property
+    def admission(self) -> AdmissionControl:
+        """The queue of this process's new read committed transactions."""
 
     @property
     def renewals(self) -> LockRenewer:

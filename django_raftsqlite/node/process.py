@@ -16,6 +16,7 @@ from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest, SentLockRequest
 from ..sqlite.replay.restoring import send_file
 from ..sqlite.tables import read_time
+from .admission import AdmissionControl
 from .api import (
     NOBODY,
     UNLIMITED,
@@ -61,6 +62,7 @@ class ProcessNode:
         self.request_sender = RequestSender(config, self._backends)
         self.watcher = WriteLockWatcher(self._backends)
         self.views = self._backends.views
+        self.admission = AdmissionControl()
         self.renewals = Renewals(self._renew_row_locks)
         self._ordered: ProcessNode | None = None
         self.before_close: list[Callable[[], object]] = []

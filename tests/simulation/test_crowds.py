@@ -3,12 +3,15 @@
 import cProfile
 import logging
 from collections import Counter
+from unittest import mock
 
 import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
 from django_raftsqlite.management.text import render_overview
+from django_raftsqlite.node import admission
 from django_raftsqlite.node.rows.lock_manager import DRAIN_SECONDS
+from django_raftsqlite.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 
 from .scripted import scripted
@@ -45,7 +48,7 @@ def calls_for_each_writer(size, visitor, holder):
         pytest.param(lambda cluster: atomic(cluster, FIRST), "", id="a row"),
         pytest.param(lambda cluster: atomic(cluster, CREATE, FIRST), "", id="an order, then a row"),
         pytest.param(lambda _: alone(FIRST), "", id="a direct write to a locked table"),
-        pytest.param(lambda cluster: atomic(cluster, FIRST, mode="IMMEDIATE"), "IMMEDIATE", id="the turn"),
+        pytest.param(lambda cluster: atomic(cluster, FIRST, mode="IMMEDIATE"), "IMMEDIATE", id="the write lock"),
     ],
 )
 def test_a_writer_among_100_costs_no_more_than_among_10(visitor, mode):
@@ -53,6 +56,42 @@ def test_a_writer_among_100_costs_no_more_than_among_10(visitor, mode):
         return atomic(cluster, FIRST, 0.3, mode=mode)
 
     assert calls_for_each_writer(100, visitor, holder) < 1.1 * calls_for_each_writer(10, visitor, holder)
+
+
+def test_in_an_overload_new_transactions_queue_before_they_take_locks():
+    with scripted() as cluster:
+        visits = [cluster.begin(cluster.second, atomic(cluster, *[CREATE] * 3), shares=True) for _ in range(60)]
+        most = 0
+        while not all(each.over for each in visits):
+            cluster.let_pass(0.002)
+            most = max(most, len(cluster.second.host._leader_client.row_locks.owners))
+        assert admission.LIMIT <= most <= 2 * admission.LIMIT
+        assert len({each for ids in results(cluster, *visits) for each in ids}) == 180
+
+
+def test_a_crowd_that_waits_for_a_row_does_not_keep_other_transactions_of_its_process_out():
+    with scripted() as cluster:
+        hold(cluster, cluster.third, FIRST, 6.0)
+        for _ in range(100):
+            cluster.begin(cluster.second, atomic(cluster, FIRST), shares=True)
+        cluster.let_pass(0.1)
+        other = cluster.end(cluster.begin(cluster.second, atomic(cluster, SECOND), shares=True))
+        assert other.result == [101] and other.seconds < 1
+
+
+def test_slow_statements_do_not_keep_other_transactions_of_their_process_out():
+    execute = View.execute
+
+    def slowly(view, statement):
+        cluster.world.sleep(10 if statement.sql == FIRST else 0)
+        return execute(view, statement)
+
+    with scripted() as cluster, mock.patch.object(View, "execute", slowly):
+        for _ in range(3 * admission.LIMIT):
+            cluster.begin(cluster.second, atomic(cluster, FIRST), shares=True)
+        cluster.let_pass(2.0)
+        other = cluster.end(cluster.begin(cluster.second, atomic(cluster, SECOND), shares=True))
+        assert other.result == [101] and other.seconds < 2 * VIEW_WAIT_SECONDS
 
 
 def test_a_crowd_is_served_in_order_of_arrival_and_its_waits_write_no_entry():

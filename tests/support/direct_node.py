@@ -14,6 +14,7 @@ import msgpack
 
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import LeaseTimeout, LockLost, OperationalError, Unavailable
+from django_raftsqlite.node.admission import AdmissionControl
 from django_raftsqlite.node.api import (
     NOBODY,
     UNLIMITED,
@@ -99,6 +100,7 @@ class DirectNode:
         self.submitted: list[LoggedTransaction] = []
         self.before_close: list[Callable[[], object]] = []
         self.watcher = DirectWatcher()
+        self.admission = AdmissionControl()
         self.renewals = mock.Mock(add=lambda *_: None, forget=lambda _: None)  # no time passes for the lock manager
         self.barriers = 0
         self.notes: Counter[str] = Counter()

@@ -205,7 +205,7 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        *("status_types", "messages", "api events interfaces protocol requests threads"),
+        *("admission status_types", "messages", "api events interfaces protocol requests threads"),
         *("telemetry", "integrity", "rows", "cluster", "apply", "log", "disk_space serving", "attach", "start"),
         *("status", "reads"),
     ],

@@ -96,23 +96,23 @@ class LockingStatement:
             return None
         return None if given and given.first <= used.first and used.last < given.first + given.size else used
 
-    def lock(self, applied: int) -> bool:
+    def lock(self, applied: int, on_wait: Callable[[], object] | None = None) -> bool:
         """Take the locks of a run that saw the log up to ``applied``. Return False if it must be repeated."""
         access_set = self.access_set
         if access_set is not None and access_set.candidates is not None:
             return self._choose(access_set, access_set.candidates, applied)
         try:
-            return not self.needed or self.wait_for(self.needed, applied) <= applied
+            return not self.needed or self.wait_for(self.needed, applied, on_wait) <= applied
         except RowLocked as blocked:
             if used := self.provisional_ids():  # others may get these ids during the wait
                 kept = (lock for lock in blocked.locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
                 blocked.locks = [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
             raise
 
-    def wait_for(self, locks: Sequence[RowLock], applied: int) -> int:
+    def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
         """Take some locks of the last run, and return their floor."""
         self._free_unmatched()
-        answer = self._locks.acquire(locks, self._action, applied=applied)
+        answer = self._locks.acquire(locks, self._action, (), on_wait, applied)
         # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
         self._frees = self._frees and not answer.is_crowded
         return answer.floor
