@@ -22,6 +22,7 @@ from django.db import Error, IntegrityError, connection, transaction
 from django_raftsqlite import LeaseTimeout, TransactionConflict
 from django_raftsqlite.dbapi.locking.owner import RowLocks
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
+from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite import lock_modes
 from tests.support.row_locks import ask_manager
 
@@ -90,6 +91,7 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
     )
     django.setup()
+    LockManager._grant = _noting_crowds(LockManager._grant)
     LockingStatement.lock, RowLocks.access = _timed(LockingStatement.lock), _timed(RowLocks.access)
     logging.getLogger("django_raftsqlite.statements").disabled = True  # the schedules keep writers waiting on purpose
     threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
@@ -97,6 +99,18 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         thread.start()
     for thread in threads:
         thread.join()
+
+
+_in_a_crowd: set[Any] = set()
+
+
+def _noting_crowds(grant: Callable[..., None]) -> Callable[..., None]:
+    def noted(manager: Any, holder: Any, *arguments: Any, **fields: Any) -> None:
+        grant(manager, holder, *arguments, **fields)
+        if holder.answer.is_crowded:
+            _in_a_crowd.add(holder)
+
+    return noted
 
 
 class Client:
@@ -136,11 +150,15 @@ class Client:
         connection.ensure_connection()
         return ask_manager(connection.connection.node.backend(), graph)
 
-    def locks_of_waiters(self) -> list[str]:
-        """Return PostgreSQL's statements that take the locks of all waiters, if this process hosts the leader."""
+    def locks_of_waiters(self, asker: str) -> list[str]:
+        """Return PostgreSQL's statements that take the locks of all waiters, if this process hosts the leader.
+
+        So they do for others than the ``asker`` who have waited in a crowd, and may have kept the awaited row.
+        """
 
         def held(manager: Any) -> Any:
-            tables = (each for holder in manager._holders.values() if holder.call for each in holder.held.items())
+            others = (each for each in manager._holders.values() if each.owner.thread != asker)
+            tables = (each for other in others if other.call or other in _in_a_crowd for each in other.held.items())
             return [(table, *lock) for table, locks in tables for lock in locks.items()]
 
         connection.ensure_connection()

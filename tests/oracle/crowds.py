@@ -7,7 +7,7 @@ repeated statement may wait, and all answers and the final rows must be equal.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from .client import Imitation
 from .databases import CLIENTS, Postgresql
@@ -34,7 +34,8 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     ]
     agreed, difference = _repeat(ours, postgresql, seed, order)
     while difference:
-        for other in islice(_other_orders(order, min(agreed, len(order) - 1)), ATTEMPTS):
+        last = min(agreed, len(order) - 1)
+        for other in chain(islice(_other_orders(order, last), ATTEMPTS), _with_a_later_write(ours, order, last)):
             if (found := _repeat(ours, postgresql, seed, other))[0] > agreed:
                 order, (agreed, difference) = other, found
                 break
@@ -51,6 +52,21 @@ def _other_orders(order: Order, last: int) -> Iterator[Order]:
         rest = order[:old] + order[old + 1 :]
         places = (new for new, (place, _) in enumerate(order) if place == order[old][0] and new != old)
         yield from ([*rest[:new], order[old], *rest[new:]] for new in places)
+
+
+def _with_a_later_write(ours: Trace, order: Order, last: int) -> Iterator[Order]:
+    """Yield the orders in which an uncommitted write follows the INSERT at ``last``, which was waiting before it.
+
+    As the manual says, such an INSERT does not wait for ever new writers of the row with which it collides.
+    """
+    end, waiter = order[last]
+    for old in range(last - 1, -1, -1) if ours.steps[end].running[waiter].startswith("INSERT") else ():
+        place, name = order[old]
+        if name == waiter or waiter not in ours.steps[place].running:
+            return
+        own = [each for each in order[old:last] if each[1] == name]
+        if all(ours.steps[step].reports[name].in_transaction for step, _ in own):
+            yield [*(each for each in order[: last + 1] if each not in own), *own, *order[last + 1 :]]
 
 
 def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tuple[int, str]:

@@ -7,10 +7,11 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.dbapi.freshness import Freshness
-from django_raftsqlite.exceptions import TransactionConflict
+from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.gateway.retried_ids import RetriedIds
 from django_raftsqlite.node.cluster.leader_client import LeaderClient
 from django_raftsqlite.node.rows import lock_table
+from django_raftsqlite.sqlite import lock_modes
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import ignored_locks
 
@@ -242,6 +243,36 @@ def test_a_statement_whose_row_was_deleted_does_not_wait_for_that_rows_new_uniqu
         hold(cluster, cluster.second, "DELETE FROM tag", 0.5)
         renamed = cluster.do(cluster.third, atomic(cluster, "UPDATE tag SET name = 'new' WHERE id = 1 RETURNING id"))
         assert renamed.result == [] and renamed.seconds < 1
+
+
+def test_a_statement_that_finds_another_row_after_its_wait_still_locks_in_order():
+    rich = f"SELECT id FROM account WHERE balance > 100 AND id < 2 ORDER BY id {FOR_UPDATE}"
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, SECOND))
+        hold(cluster, cluster.second, "UPDATE account SET balance = 200 WHERE id < 2", 1.0)
+        first = cluster.begin(cluster.third, atomic(cluster, FIRST, 0.5, SECOND))
+        assert results(cluster, first, cluster.begin(cluster.first, atomic(cluster, rich))) == [[201, 201], [0, 1]]
+
+
+def test_a_statement_that_has_waited_for_a_whole_table_does_not_wait_for_a_row_that_no_longer_matches():
+    with scripted() as cluster:
+        with mock.patch.object(lock_modes, "MAX_ROWS", 1):
+            cluster.begin(cluster.second, atomic(cluster, "UPDATE account SET balance = 200 WHERE id < 2", 2.0))
+            cluster.let_pass(0.2)
+        cluster.begin(cluster.first, atomic(cluster, SECOND, 5.0))
+        cluster.let_pass(0.2)
+        poor = f"SELECT id FROM account WHERE balance = 100 AND id < 2 ORDER BY id {FOR_UPDATE}"
+        found = cluster.do(cluster.third, atomic(cluster, poor))
+        assert found.result == [] and found.seconds < 3
+
+
+def test_an_insert_that_collides_with_a_busy_row_fails_after_a_few_of_its_writers():
+    with scripted() as cluster:
+        for machine in (cluster.first, cluster.second):
+            cluster.begin(machine, lambda connection: [atomic(cluster, FIRST, 0.2)(connection) for _ in range(20)])
+        cluster.let_pass(0.5)
+        inserted = cluster.do(cluster.third, atomic(cluster, "INSERT INTO account VALUES (0, 5)"))
+        assert isinstance(inserted.result, IntegrityError) and inserted.seconds < 2.5
 
 
 @pytest.mark.parametrize("seed", [2, 22, 49, 101, 2714, 3540])

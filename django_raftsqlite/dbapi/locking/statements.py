@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from itertools import compress, islice
+from itertools import compress, dropwhile, islice
 
 from ...exceptions import LeaseTimeout
 from ...node.messages.locks import Action, Ids
@@ -111,7 +111,7 @@ class LockingStatement:
 
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
         """Take some locks of the last run, and return their floor."""
-        self._free_unmatched()
+        self._free_unmatched(locks)
         answer = self._locks.acquire(locks, self._action, (), on_wait, applied)
         # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
         self._frees = self._frees and not answer.is_crowded
@@ -119,9 +119,9 @@ class LockingStatement:
 
     def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:
         """Do as :meth:`lock` does, but get new ids in place of those that the run has ``used``."""
-        self._free_unmatched()
         wanted = Ids(used.table, used.first, used.last - used.first + 1)
         locks = [lock for lock in self.needed if not _is_among(lock, used)]
+        self._free_unmatched(locks)
         answer = self._locks.acquire(locks, self._action, [wanted], on_wait, applied)
         self.ids, self.term = wanted._replace(first=answer.first_id) if answer.first_id else None, answer.term
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
@@ -157,9 +157,15 @@ class LockingStatement:
         result.access_set = access_set._replace(locks=self.needed, rows=rows, candidates=None)
         return floor <= applied
 
-    def _free_unmatched(self) -> None:
+    def _free_unmatched(self, wanted: Sequence[RowLock] = ()) -> None:
+        """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
+
+        The same request takes the latter again, unless it has to wait. So rows are always locked in their order.
+        """
         if self._frees and (self._runs > 1 or self._skips):
-            self._locks.reduce(self._locks.statement_mark, self.needed)
+            missing = set(self._locks.missing(wanted))
+            later = set(islice(dropwhile(lambda lock: lock not in missing, wanted), 1, None))
+            self._locks.reduce(self._locks.statement_mark, (lock for lock in self.needed if lock not in later))
 
     def finish(self) -> None:
         """Free the locks that the last run does not need. A failed statement needs none."""

@@ -159,7 +159,8 @@ class LockManager:
         for lock in islice(call.locks, holder.position, None):
             if self._first_obstacle(holder, [lock]):
                 had = call.locks[: holder.position]
-                if 0 < call.applied < max(map(self.table.last_write, had), default=0):
+                written = map(self.table.floor if holder.has_waited else self.table.last_write, had)
+                if 0 < call.applied < max(written, default=0):
                     self._grant(holder, had, locks=had)  # the statement may no longer need the others
                 else:
                     self._wait_for(holder, lock)
