@@ -49,6 +49,7 @@ class Imitation(Enum):
     ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
     KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
     SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
+    SKIPPED_JOIN_LOCKS_NOTHING = "locks none of the rows of a joined result that it skips"
 
 
 @dataclass(frozen=True)
@@ -241,6 +242,8 @@ class Client:
         run = partial(execute, sql, parameters, *more)
         if Imitation.KEPT_KEY_IS_NOT_CHECKED in self._imitations and _keeps_its_product(sql, parameters):
             run = partial(_without_key_checks, run)
+        if Imitation.SKIPPED_JOIN_LOCKS_NOTHING in self._imitations and re.search(" JOIN .* SKIP LOCKED", sql):
+            run = partial(_undone_if_empty, run, more[-1]["cursor"])
         retries = Imitation.AUTOCOMMIT_RETRIES in self._imitations and connection.get_autocommit()
         while True:
             try:
@@ -296,6 +299,14 @@ def _keeps_its_product(sql: str, parameters: Any) -> bool:
         return "product_id" not in sql.partition(" WHERE ")[0]
     moved = "SELECT 1 FROM oracle_order WHERE product_id <> %s AND id = %s"
     return not connection.connection.execute(moved, parameters).fetchall()
+
+
+def _undone_if_empty(run: Callable[[], Any], cursor: Any) -> Any:
+    connection.connection.execute("SAVEPOINT skipping")
+    result = run()
+    if not cursor.rowcount:
+        connection.connection.execute("ROLLBACK TO skipping")
+    return result
 
 
 def _without_key_checks(run: Callable[[], Any]) -> Any:

@@ -16,12 +16,13 @@ from .schedules import Trace
 
 Order = list[tuple[int, str]]
 """The step and the client of each statement."""
-ATTEMPTS = 12
+ATTEMPTS = 40
 IMITATIONS = (
     Imitation.DEADLOCK_ENDS_ALL,
     Imitation.ORPHAN_FAILS_AT_ONCE,
     Imitation.KEPT_KEY_IS_NOT_CHECKED,
     Imitation.SUBQUERY_LOCKS_NOTHING,
+    Imitation.SKIPPED_JOIN_LOCKS_NOTHING,
 )
 
 
@@ -35,7 +36,9 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     agreed, difference = _repeat(ours, postgresql, seed, order)
     while difference:
         last = min(agreed, len(order) - 1)
-        for other in chain(islice(_other_orders(order, last), ATTEMPTS), _with_a_later_write(ours, order, last)):
+        for other in chain(
+            islice(_other_orders(ours, order, last), ATTEMPTS), _with_a_later_write(ours, order, last)
+        ):
             if (found := _repeat(ours, postgresql, seed, other))[0] > agreed:
                 order, (agreed, difference) = other, found
                 break
@@ -45,10 +48,12 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     return []
 
 
-def _other_orders(order: Order, last: int) -> Iterator[Order]:
+def _other_orders(ours: Trace, order: Order, last: int) -> Iterator[Order]:
     """Yield the orders in which one statement has moved within its step, beginning with the one at ``last``."""
     own = [old for old in range(last, -1, -1) if order[old][1] == order[last][1]][:2]  # an answer may come late
-    for old in dict.fromkeys([*own, *range(last, -1, -1)]):
+    # A subquery reads rows without a lock, so it races with the COMMITs of its step.
+    racing = [old for old in range(last, -1, -1) if "(SELECT" in ours.steps[order[old][0]].running[order[old][1]]]
+    for old in dict.fromkeys([*own, *racing, *range(last, -1, -1)]):
         rest = order[:old] + order[old + 1 :]
         places = (new for new, (place, _) in enumerate(order) if place == order[old][0] and new != old)
         yield from ([*rest[:new], order[old], *rest[new:]] for new in places)

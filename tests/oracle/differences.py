@@ -46,6 +46,7 @@ def _may_show(step: Step, imitation: Imitation) -> bool:
         Imitation.ORPHAN_FAILS_AT_ONCE: sql.startswith('DELETE FROM "oracle_product" '),
         Imitation.KEPT_KEY_IS_NOT_CHECKED: sql.startswith('UPDATE "oracle_order" '),
         Imitation.SUBQUERY_LOCKS_NOTHING: "for update" in sql and not sql.startswith("SELECT"),
+        Imitation.SKIPPED_JOIN_LOCKS_NOTHING: " JOIN " in sql and "skip locked" in sql,
     }[imitation]
 
 
