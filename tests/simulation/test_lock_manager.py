@@ -282,3 +282,7 @@ def test_a_resent_commit_of_the_write_leases_holder_costs_nobody_a_row_lock(seed
 
 def test_a_transaction_whose_locked_parent_was_deleted_gets_a_conflict_and_no_integrity_error():
     assert run(for_lock_manager(3127)).violation is None
+
+
+def test_the_write_leases_holder_learns_of_a_waiter_that_gets_the_last_freed_row():
+    assert run(for_lock_manager(1766)).violation is None

@@ -233,7 +233,8 @@ class LockManager:
         holder.call, holder.answer = None, self._send(holder, reply, holder.number, **fields)
 
     def _send(self, holder: Holder, reply: Reply, number: int, **fields: Any) -> LockAnswer:
-        answer = LockAnswer(reply, number, self.term, is_idle=self._knows_all and not self.table.holders, **fields)
+        is_idle = self._knows_all and not (self.table.holders or self._queues)  # a waiter is about to get its row
+        answer = LockAnswer(reply, number, self.term, is_idle=is_idle, **fields)
         self.answers.append((holder.source, holder.owner.name, answer))
         return answer
 
