@@ -200,7 +200,7 @@ SCENES = {
     "an order, then one row": Scene(order_then_one_row),
     "own rows, a slow payment": Scene(lambda n: own_row(n, 3.0)),
     "a queue with skip_locked": Scene(skip_locked),
-    "the turn": Scene(own_row),
+    "own rows": Scene(own_row),
     "direct writes, a locked row": Scene(direct_write, lambda _: hold_account(table=False)),
     "direct writes, a locked table": Scene(direct_write, lambda _: hold_account(table=True)),
     "lock()": Scene(under(lambda: lock("sale", wait=600))),
