@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -483,7 +484,11 @@ def inspect_file(path: Path) -> tuple[str, str]:
 
 def check_files(nodes: Sequence[ClusterNode]) -> None:
     """Assert that the members' database files pass the integrity check and have identical dumps."""
-    pictures = {node.address: inspect_file(node.name) for node in nodes}
+    for _ in range(5):  # An idle cluster still gets an entry when a killed transaction's row locks expire.
+        pictures = {node.address: inspect_file(node.name) for node in nodes}
+        states = (re.findall(r"_raftsqlite_state VALUES\(1,(\d+)", dump) for dump, _ in pictures.values())
+        if len({applied for state in states for applied in state}) <= 1:
+            break
     for address, (_, sound) in pictures.items():
         assert sound == "ok", f"{address}: {sound}"
     (first, (reference, _)), *others = pictures.items()
