@@ -160,7 +160,8 @@ class LockingStatement:
     def _free_unmatched(self, wanted: Sequence[RowLock] = ()) -> None:
         """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
 
-        The same request takes the latter again, unless it has to wait. So rows are always locked in their order.
+        The same request takes the latter again, unless it has to wait. So rows are locked in their order.
+        In a crowd, nothing is freed, and that order can break.
         """
         if self._frees and (self._runs > 1 or self._skips):
             missing = set(self._locks.missing(wanted))
