@@ -135,7 +135,9 @@ class Recorder:
             self.feed(digest)
             return SeenChanges(ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
         by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
-        return None if by_row is None or _may_list_undone(session) else SeenChanges(ChangeFormat.BY_ROW, by_row)
+        if by_row is None or _may_list_undone(session) or _may_list_undone_key(session, self._connection):
+            return None
+        return SeenChanges(ChangeFormat.BY_ROW, by_row)
 
     def by_row(self) -> bytes | None:
         """Return a hash of the changed rows that ignores their order, which rolled-back changes can affect.
@@ -224,6 +226,19 @@ def _may_list_undone(session: apsw.Session) -> bool:
         )
         for row in updates
     )
+
+
+def _may_list_undone_key(session: apsw.Session, connection: apsw.Connection) -> bool:
+    """Return whether a session may list an undone change of a primary key to an equal one, such as 'a' to 'A'.
+
+    Before 3.55, SQLite looks up the new key by the column's collation, finds the old row, and lists it as inserted.
+    """
+    if apsw.SQLITE_VERSION_NUMBER >= 3_055_000:
+        return False
+    tables = {row.name for row in apsw.Changeset.iter(session.changeset()) if row.op == "INSERT"}
+    keys = "SELECT ?1, name FROM pragma_table_info(?1) WHERE pk"
+    columns: Any = connection.executemany(keys, [(table,) for table in tables]).fetchall()
+    return any(connection.column_metadata("main", *column)[1].upper() != "BINARY" for column in columns)
 
 
 def new_digest(previous: bytes) -> hashlib.blake2b:

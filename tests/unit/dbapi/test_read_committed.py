@@ -127,6 +127,16 @@ def site(request, tmp_path, monkeypatch):
         yield Site(node, stack)
 
 
+@pytest.mark.parametrize("kind", ["", "WITHOUT ROWID"])
+@pytest.mark.parametrize(("end", "left"), [("RELEASE s", "Sale"), ("ROLLBACK TO s", "sale")])
+@pytest.mark.parametrize("write", ["UPDATE tag SET name = 'Sale'", "REPLACE INTO tag VALUES ('Sale', 0)"])
+def test_a_primary_key_may_change_to_an_equal_spelling(site, write, end, left, kind):
+    site.rows(f"CREATE TABLE tag (name TEXT PRIMARY KEY COLLATE NOCASE, n) {kind}")
+    site.rows("INSERT INTO tag VALUES ('sale', 0)")
+    site.begin(FIRST, "SAVEPOINT s", write, end).commit()
+    assert site.rows("SELECT * FROM tag") == [(left, 0)]
+
+
 def person(**values):
     return f"INSERT INTO Übung ({', '.join(values)}) VALUES ({', '.join(map(repr, values.values()))})"
 
