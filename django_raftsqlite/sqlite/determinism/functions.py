@@ -324,8 +324,8 @@ def _log_time(connection: apsw.Connection) -> Callable[[], int]:
         time: int | None = getattr(reference(), "log_time", None)
         if time is None:
             raise apsw.SQLError(
-                "raftsqlite_time() is known only to a write outside of a transaction that needs no trial, since it is"
-                " the time of the log entry"
+                "raftsqlite_time() is known only to a write outside of a transaction that needs no dry run, since it"
+                " is the time of the log entry"
             )
         return time
 
