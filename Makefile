@@ -234,8 +234,8 @@ bench-memory: $(INSTALLED)  ## Resident memory of three nodes over OPERATIONS=20
 bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to one member, with and without a priority.
 	$(BIN)/python -m benchmarks.distance
 
-bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent; LEASES=1 with read leases.
-	$(BIN)/python -m benchmarks.failover $(if $(LEASES),--leases)
+bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent: SETUP=sqlite.
+	$(BIN)/python -m benchmarks.failover $(if $(SETUP),--setup $(SETUP))
 
 bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower: SETUP=sqlite.
 	$(BIN)/python -m benchmarks.round_trips $(if $(SETUP),--setup $(SETUP))

@@ -1,10 +1,10 @@
 """The pause of writes after the leader is killed, and after it goes silent.
 
-``python -m benchmarks.failover [--rounds 15] [--leases]``
+``python -m benchmarks.failover [--rounds 15] [--setup sqlite]``
 
 Three processes run on loopback, with the default timeouts. The pause lasts from the fault until a follower's next
 write is acknowledged. SIGSTOP stands in for a machine without power: its connections stay open, and nothing answers.
-With ``--leases``, the cluster uses read leases, and a follower that holds one is killed too.
+Both setups use read leases, so a follower that holds one is killed too.
 """
 
 from __future__ import annotations
@@ -19,39 +19,34 @@ import time
 from pathlib import Path
 
 from tests.process.cluster import Cluster, ClusterNode, wait_until
-from tests.support.setups import BACK_TO_BARE
+from tests.support import setups
 
-FAULTS = {"kill -9": signal.SIGKILL, "silent": signal.SIGSTOP}
 HOLDER = "holder"
+FAULTS = {"kill -9": signal.SIGKILL, "silent": signal.SIGSTOP, HOLDER: signal.SIGKILL}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser("python -m benchmarks.failover", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=15, help="default: %(default)s")
-    parser.add_argument("--leases", action="store_true", help='read at the level "current"')
+    parser.add_argument("--setup", choices=setups.RECOMMENDED, default="postgresql", help="default: %(default)s")
     options = parser.parse_args()
+    setup = setups.BACK_TO_BARE | setups.RECOMMENDED[options.setup]
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(
-            Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-"))), **BACK_TO_BARE
-        )
+        cluster = Cluster(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-"))), **setup)
         stack.callback(cluster.destroy)
         cluster.start()
-        faults = FAULTS | ({HOLDER: signal.SIGKILL} if options.leases else {})
         rounds = [
-            {
-                name: pause_after(fault, cluster, name == HOLDER, leases=options.leases)
-                for name, fault in faults.items()
-            }
+            {name: pause_after(fault, cluster, name == HOLDER) for name, fault in FAULTS.items()}
             for _ in range(options.rounds)
         ]
     print("Seconds    shortest   median  9 of 10  longest")
-    for name in faults:
+    for name in FAULTS:
         pauses = sorted(each[name] for each in rounds)
         figures = pauses[0], statistics.median(pauses), pauses[math.ceil(0.9 * len(pauses)) - 1], pauses[-1]
         print(f"{name:10}", *(f"{each:8.2f}" for each in figures))
 
 
-def pause_after(fault: signal.Signals, cluster: Cluster, of_follower: bool, *, leases: bool) -> float:
+def pause_after(fault: signal.Signals, cluster: Cluster, of_follower: bool) -> float:
     """Send a signal to the leader or a follower, and return the seconds until another node has written.
 
     Then restart the victim.
@@ -60,8 +55,7 @@ def pause_after(fault: signal.Signals, cluster: Cluster, of_follower: bool, *, l
     victim = other if of_follower else leader
     assert victim.worker is not None
     follower.call("create", text=f"before {time.time()}")
-    if leases:
-        wait_until("the victim has a lease", lambda: reads_under_lease(victim))
+    wait_until("the victim has a lease", lambda: reads_under_lease(victim))
     began = time.perf_counter()
     victim.worker.signal(fault)
     follower.call("create", text=f"after {time.time()}")
