@@ -13,7 +13,7 @@ from tests.process.cluster import ROOT
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("contender", "label"),
-    [("postgresql-setup", "Raft: postgresql-setup"), pytest.param("dqlite", "dqlite", marks=pytest.mark.may_skip)],
+    [("postgresql-setup", "our PostgreSQL setup"), pytest.param("dqlite", "dqlite", marks=pytest.mark.may_skip)],
 )
 @pytest.mark.soak
 def test_the_shop_is_measured_and_drawn_and_leaves_no_files(tmp_path, contender, label):
