@@ -36,7 +36,7 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
 FOUND_BY = {
     "apply skips its check": 0,
     "a COMMIT forgets its parents": 12,
-    "merged statements go by rowid": 6,
+    "merged statements go by rowid": 5,
 }
 """A seed that fails without each protection."""
 
