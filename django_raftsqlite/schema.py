@@ -26,6 +26,7 @@ from .migrating.watches import KeepingWatches, keeping_watches, update_watches
 from .postgresql.collation.companions import Companion
 from .postgresql.collation.editor import COLLATION_OPERATION, missing_companions, update_companions
 from .postgresql.inverted.editor import KeepingEntries, reconcile
+from .postgresql.marker import look_up
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -247,9 +248,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
 
     def look_up(self, sql: str, *parameters: str) -> list[Any]:
         """Return the rows of a statement on SQLite's own tables. Django neither logs nor counts it."""
-        self.connection.ensure_connection()
-        with self.connection.wrap_database_errors:
-            return self.connection.connection.execute(sql, parameters).fetchall()
+        return look_up(self.connection, sql, *parameters)
 
     @contextmanager
     def one_transaction(self) -> Iterator[None]:

@@ -18,7 +18,9 @@ from rich.table import Table
 
 from tests.process.cluster import Cluster, ClusterNode
 from tests.process.migrating import Project, finish, prices
+from tests.support import setups
 
+SETUP = setups.BACK_TO_BARE | setups.SQLITE  # the PostgreSQL setup needs our schema editor
 TIMEOUT_SECONDS = 3600.0
 CHANGES = {
     "a new column with db_default": 'migrations.AddField("price", "tax", models.IntegerField(db_default=19))',
@@ -47,7 +49,7 @@ def main() -> None:
 def pauses(rows: int, code: str) -> list[float]:
     """Return the longest write during each change. ``code`` is put into each migration."""
     with tempfile.TemporaryDirectory(prefix="migrations-") as folder, closing(Project(Path(folder))) as project:
-        cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3)
+        cluster = Cluster(Path(folder, "cluster"), timeout=TIMEOUT_SECONDS / 6, election_timeout=3, **SETUP)
         try:
             cluster.start(migrate=False)
             project.add(f'migrations.RunSQL("{prices(rows)}")')

@@ -21,7 +21,9 @@ OR type = 'table' AND name NOT GLOB 'sqlite_*' AND name NOT GLOB 'raftsqlite_*' 
 
 def look_up(connection: Any, sql: str, *parameters: Any) -> list[Any]:
     """Return the rows of a query, which Django neither logs nor counts."""
-    rows: list[Any] = connection.schema_editor().look_up(sql, *parameters)
+    connection.ensure_connection()
+    with connection.wrap_database_errors:
+        rows: list[Any] = connection.connection.execute(sql, parameters).fetchall()
     return rows
 
 

@@ -28,7 +28,7 @@ from ...locks import Held, lock
 from ...migrating.advice import advice_for
 from ...migrating.reporting import announcer
 from ...migrating.skipping import skipped_in
-from ...postgresql.marker import stored_compatibility
+from ...postgresql.marker import look_up, stored_compatibility
 from ...statistics import analyze
 
 LOCK = "django_raftsqlite.migrate"
@@ -148,7 +148,7 @@ class Command(Overridden):
             yield
         finally:
             skipped_in.reset(before)
-        has_null_key = self._held is not None and connection.schema_editor().look_up(_NULLABLE_KEYS)
+        has_null_key = self._held is not None and look_up(connection, _NULLABLE_KEYS)
         for message in of_tables(connection) if is_new or has_null_key or connection.alias in aliases else ():
             if not message.is_silenced():
                 self.stderr.write(f"({message.id}) {message.msg}\n{message.hint or ''}", self.style.WARNING)

@@ -10,6 +10,7 @@ from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.core.management.commands.migrate import Command as DjangoCommand
 from django.db import OperationalError, connection
+from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
 from django.db.migrations import RunPython
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models.signals import pre_migrate
@@ -119,6 +120,13 @@ def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypat
         with pytest.raises(OperationalError, match=r"no quorum, says the test\. Run migrate again"):
             unapply()
     assert is_applied()
+
+
+@pytest.mark.setups("sqlite")
+def test_it_works_with_a_schema_editor_that_the_project_chose(monkeypatch) -> None:
+    monkeypatch.setattr(connection, "SchemaEditorClass", DatabaseSchemaEditor)
+    unapply()
+    assert not is_applied()
 
 
 def test_the_migrate_command_of_a_later_application_is_extended(tmp_path, monkeypatch) -> None:
