@@ -184,6 +184,7 @@ def leads_somewhere(link: str) -> bool:
     return (ROOT / file).is_file() and (not anchor or anchor in anchors(ROOT / file))
 
 
+@pytest.mark.slow
 def test_every_page_that_a_message_a_check_or_a_comment_names_exists_with_its_heading() -> None:
     links: set[str] = set()
     for path in (*(ROOT / "django_raftsqlite").rglob("*"), *(ROOT / "deploy").rglob("*")):
@@ -367,6 +368,7 @@ def is_quoted(message: str, lines: str) -> bool:
     return re.search(".*".join(map(re.escape, message.strip("…").split("…"))), lines) is not None
 
 
+@pytest.mark.slow
 def test_every_message_in_the_index_of_errors_is_in_the_source() -> None:
     quoted = re.findall(r"^\| `([^`]+)` \|", (ROOT / "docs" / "errors.md").read_text(), re.MULTILINE)
     assert len(quoted) > 40
@@ -429,6 +431,7 @@ def said(page: str) -> Iterator[list[str]]:
                 yield shlex.split(match[1], comments=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", *WITH_COMMANDS])
 def test_every_command_of_ours_that_a_page_shows_exists_with_its_options(page: str) -> None:
     if not settings.configured:  # a moment is parsed in TIME_ZONE, and this file may run alone

@@ -64,6 +64,7 @@ def test_known(): assert False
 """
 
 
+@pytest.mark.slow
 def test_in_ci_an_unexpected_skip_fails(tmp_path: Path) -> None:
     (tmp_path / "test_some.py").write_text(SKIPPING)
     (tmp_path / "test_module.py").write_text("import pytest; pytest.importorskip('no_such_package')")

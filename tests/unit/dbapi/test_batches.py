@@ -258,6 +258,7 @@ def plainly(connection: sqlite3.Connection, statements: list[str], *, atomic: bo
     return answers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_a_batch_answers_as_sqlite_does(batches: Sender, db: dbapi.Connection, seed: int) -> None:
     """Random statements, errors among them, for themselves or together."""

@@ -762,6 +762,7 @@ def standard() -> Any:
     connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Binding . .* is a named parameter:DeprecationWarning")  # Python 3.12, ?2 and ?1
 @pytest.mark.parametrize("name", list(CASES))
 def test_the_drivers_agree(name: str, standard: Any, connection: dbapi.Connection) -> None:

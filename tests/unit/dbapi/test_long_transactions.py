@@ -162,6 +162,7 @@ def test_a_long_statement_and_all_kinds_of_writers_outlast_the_timeout_but_servi
     assert site.rows("SELECT sum(n) FROM item UNION ALL SELECT count(*) FROM unrelated") == [(3,), (4,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("site", [scaled(1)], indirect=True)
 @pytest.mark.parametrize(("count", "statements"), [(1, [VISIT]), (2, ["BEGIN", VISIT, "COMMIT"])])
 def test_endless_statements_end_before_the_writer_behind_them_fails(site, count, statements):

@@ -77,6 +77,7 @@ def test_a_loop_that_writes_to_several_tables_is_committed_as_one_statement_for_
     assert len(commits[-1]) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counted", [1, 50, 500])
 @pytest.mark.parametrize(("key", "search"), [("id", "(rowid=?)"), ("code", "(code=?)"), ("id, code", "AND code=?)")])
 def test_pinned_writes_find_their_rows_by_key_whatever_the_statistics_say(site, commits, counted, key, search):

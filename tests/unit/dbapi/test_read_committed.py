@@ -113,7 +113,7 @@ class Site:
 under_the_lease = pytest.mark.parametrize("site", ["lease"], indirect=True)
 
 
-@pytest.fixture(params=["views", "lease"])
+@pytest.fixture(params=["views", pytest.param("lease", marks=pytest.mark.slow)])
 def site(request, tmp_path, monkeypatch):
     """A site whose transactions run on private views, or under the write lease as long ones do."""
     if request.param == "lease":
@@ -127,6 +127,7 @@ def site(request, tmp_path, monkeypatch):
         yield Site(node, stack)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["", "WITHOUT ROWID"])
 @pytest.mark.parametrize(("end", "left"), [("RELEASE s", "Sale"), ("ROLLBACK TO s", "sale")])
 @pytest.mark.parametrize("write", ["UPDATE tag SET name = 'Sale'", "REPLACE INTO tag VALUES ('Sale', 0)"])
@@ -209,6 +210,7 @@ def test_a_write_of_other_rows_passes(site, held, other):
     holder.commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -412,6 +414,7 @@ def test_a_commit_waits_only_for_the_parents_to_which_it_still_refers(site, late
     assert committing.exception() is None
 
 
+@pytest.mark.slow
 def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site):
     holder, other = site.begin(FIRST), site.begin()
     with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
@@ -520,6 +523,7 @@ def test_a_write_that_ignores_a_lock_makes_the_holder_conflict(site, sql):
         holder.commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "left"),
     [
@@ -560,6 +564,7 @@ def test_changes_too_large_to_record_are_never_committed_with_other_rows_or_valu
         large.commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "other"),
     [
@@ -591,6 +596,7 @@ def test_a_locking_read_of_a_table_that_cannot_be_locked_is_refused(site, source
         site.begin(f"SELECT 1 FROM {source} {FOR_UPDATE}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -638,6 +644,7 @@ def test_skip_locked_fills_its_slice_with_free_rows(site, rest, found):
     assert [number for (number,) in rows] == found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "found"),
     [

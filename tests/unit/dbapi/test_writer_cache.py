@@ -13,6 +13,7 @@ from .test_long_jobs import paused, site
 __all__ = ["site"]
 
 
+@pytest.mark.slow
 def test_scattered_rows_enlarge_the_caches_of_the_speculative_connection_and_apply_until_the_job_ends(
     site, monkeypatch
 ):

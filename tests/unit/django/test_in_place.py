@@ -142,6 +142,7 @@ def stored_default() -> str | None:
     return sql("SELECT dflt_value FROM pragma_table_info('place_row') WHERE name LIKE 'new%'")[0][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "field",
     [

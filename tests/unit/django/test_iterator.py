@@ -78,6 +78,7 @@ def test_a_slow_loop_that_reads_and_writes_sees_all_rows_in_little_memory(mode, 
     assert Event.objects.count() == ROWS - 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES, ids=str)
 def test_an_iterator_sees_the_earlier_writes_of_its_transaction_unless_they_were_undone(mode):
     use(*mode)

@@ -91,6 +91,7 @@ def test_the_page_of_keys() -> None:
     assert settings.get_many(["mode", "limit"]) == {"limit": 100}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_clean")
 def test_the_page_of_writes_without_waiting(capsys: pytest.CaptureFixture[str]) -> None:
     user = User.objects.create(username="a")

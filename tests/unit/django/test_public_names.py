@@ -310,6 +310,7 @@ def test_a_star_import_brings_no_type_variable(module: str) -> None:
     assert [name for name in imported.__all__ if isinstance(getattr(imported, name), TypeVar)] == []
 
 
+@pytest.mark.slow
 def test_every_stated_name_is_pinned() -> None:
     """``python -m tests.support.public_names`` pins new names."""
     assert lines_of() <= set(PINNED.read_text().splitlines())
@@ -380,6 +381,7 @@ def test_receivers_of_signals_are_given_the_documented_arguments() -> None:
     assert of_a_backup <= signature(send_backup_finished).parameters.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [line.strip() for line in COMMANDS.strip().splitlines()])
 def test_a_documented_command_line_is_understood(line: str) -> None:
     command, *words = shlex.split(line)

@@ -57,6 +57,7 @@ def test_what_a_correct_database_answers_passes() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_lost_update_is_found() -> None:
     """Both read the same list and wrote it back with a value of their own: one value is gone."""
     found = check_lists(

@@ -231,6 +231,7 @@ def test_only_the_leader_is_believed() -> None:
     assert cluster.suspects() == {B}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", range(30))
 def test_whatever_minority_differs_and_whoever_leads_exactly_that_minority_is_suspect(run: int) -> None:
     """Members lag, are away for a while, and the leader changes."""

@@ -43,6 +43,7 @@ LATER = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [*SHORT, *OTHERS])
 def test_outcomes_and_digests_are_those_of_a_session(make_replica: Callable[..., Replica], table: str) -> None:
     short, general = (make_replica(table, "CREATE TABLE other(x)") for _ in range(2))

@@ -26,6 +26,7 @@ for line in sys.stdin:
 CONTENT = "SELECT count(*), total(id * length(x)) FROM t"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("page_size", "most"), [(512, 3000), (65536, 100)])
 def test_an_overlay_keeps_its_state_while_the_file_is_written_and_checkpointed(
     tmp_path: Path, page_size: int, most: int

@@ -126,6 +126,7 @@ class TestApply:
         assert other.machine.digest == author.machine.digest
         assert dump(other.path) == dump(author.path)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("seed", range(20))
     def test_any_split_gives_the_same_file_and_digest(self, make_replica: Make, seed: int) -> None:
         """However it is cut, in whatever order its parts come, how often, with what between, and restarts."""

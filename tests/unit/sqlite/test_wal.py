@@ -102,6 +102,7 @@ def test_a_foreign_write_just_before_an_own_checkpoint_is_noticed(replica: Repli
         replica.done("INSERT INTO t(a) VALUES (3)")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_", range(12))
 def test_checkpoints_in_any_order_with_other_work_are_no_foreign_write(
     replica: Replica, speculative: SpeculativeConnection, round_: int

@@ -54,6 +54,7 @@ ANSWERS: list[tuple[str, list[Any], str]] = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "statements", "results"), ANSWERS)
 def test_statements_are_answered_as_rqlite_does(city: Client, path: str, statements: list[Any], results: str) -> None:
     answer = city.post(f"/db/{path}", *statements)
