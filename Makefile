@@ -189,7 +189,7 @@ wagtail-trip: $(INSTALLED)  ## A Wagtail site goes from PostgreSQL to three node
 
 ##@ Benchmarks
 
-bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=docs/images/shop.svg draws it; DQLITE=1 adds dqlite, and WHEEL=file a release.
+bench: $(INSTALLED)  ## A shop on three hosts that all serve, beside PostgreSQL. Needs root. MIXES=waiting,locked chooses; CHART=file.svg draws it; DQLITE=1 adds dqlite, and WHEEL=file a release.
 	$(if $(DQLITE),$(BIN)/python -m pip install --quiet dqlite-dbapi==0.8.0)
 	$(BIN)/python -m benchmarks.site $(if $(DQLITE),--dqlite) $(if $(WHEEL),--wheel $(WHEEL)) $(if $(MIXES),--mixes $(MIXES)) $(if $(CHART),--chart $(CHART))
 
