@@ -98,13 +98,13 @@ def tagged(rows: Any, tag: str) -> list[Any]:
 # ---- answers
 
 
-def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch) -> History:
+def run_history(primary_key: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, steps: int = STEPS) -> History:
     for limit in SMALL:
         monkeypatch.setattr(*limit)
     history = History(choose_seed(), document_model(primary_key(primary_key=True)), folder)
     create(history)
     build()
-    for step in range(STEPS):
+    for step in range(steps):
         history.step()
         if step % 20 == 10:  # so that even a short history restores a backup
             history.restore()
@@ -136,7 +136,7 @@ MUTATIONS = {
 def test_a_history_fails_if(node: Gateway, mutation: str, tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(*MUTATIONS[mutation])
     with pytest.raises(AssertionError, match="changes the answer"):
-        run_history(models.IntegerField, tmp_path, monkeypatch)
+        run_history(models.IntegerField, tmp_path, monkeypatch, 6 * STEPS)  # some seeds reach the race late
 
 
 @pytest.mark.timeout(1800)
