@@ -178,7 +178,7 @@ def _ids_of_64_bits() -> Iterator[None]:
         yield
 
 
-def _aggregates_without_overflow() -> AbstractContextManager[Any]:
+def _exact_aggregates() -> AbstractContextManager[Any]:
     def as_postgresql(node: Any, compiler: Any, database: Any) -> Any:
         source, *others = node.get_source_expressions()
         if node.name in {"Sum", "Avg", "StdDev", "Variance"} and isinstance(source.output_field, FloatField):
@@ -318,8 +318,12 @@ def _has_close_floats(difference: Difference) -> bool:
 
 @listed("The last digits of a float")
 def _last_digits(difference: Difference) -> bool:
-    overflows = "out of range: overflow" in str(difference.expected.error) and difference.seen.error is None
-    return _has_close_floats(difference) or (overflows and difference.vanishes_with(_aggregates_without_overflow()))
+    if _has_close_floats(difference):
+        return True
+    # PostgreSQL's sum can overflow, or keep the rounding errors of large terms that cancel out.
+    error = difference.expected.error
+    may_be_inexact = error is None or "out of range: overflow" in str(error)
+    return may_be_inexact and difference.seen.error is None and difference.vanishes_with(_exact_aggregates())
 
 
 @listed("`Now()` counts milliseconds, and an automatic id has 64 bits")

@@ -61,6 +61,8 @@ REJECTED = "Item.objects.aggregate(Sum('name'))"
 WEEKDAY = "Item.objects.order_by('id').values_list(2 * ExtractWeekDay('day'))"
 WIDE_ID = "Item.objects.filter(parent__id__lt=3000000000).count()"
 OVERFLOW = "Item.objects.aggregate(x=Avg(Cast('id', FloatField()) * 1e200))"
+TERMS = "Case(When(id=1, then=-2.5), When(id=2, then=2.5), default=1e-5)"
+CANCELLING = f"Item.objects.aggregate(x=Sum(Cast({TERMS}, FloatField()), distinct=True))"
 TOO_LONG = "Item.objects.bulk_update([Item(id=1, code='abcdefg')], ['code'])"
 POSITION = "Item.objects.order_by(Value(1).desc(), 'id').values_list('id')"
 EMPTY_WINDOW = "Item.objects.values_list(Window(Sum('number', filter=Q(id__in=[]))))[:1]"
@@ -81,7 +83,9 @@ def test_a_listed_refusal_passes(runner: Runner) -> None:
     assert _kind(runner, "Item.objects.values_list(Extract('start', 'century'))") == REFUSED
 
 
-@pytest.mark.parametrize("code", [REJECTED, WEEKDAY, WIDE_ID, OVERFLOW, TOO_LONG, POSITION, EMPTY_WINDOW, NO_ROW])
+@pytest.mark.parametrize(
+    "code", [REJECTED, WEEKDAY, WIDE_ID, OVERFLOW, CANCELLING, TOO_LONG, POSITION, EMPTY_WINDOW, NO_ROW]
+)
 def test_a_listed_difference_passes(runner: Runner, code: str) -> None:
     assert _kind(runner, code) in RULES
 
@@ -97,6 +101,7 @@ def test_a_listed_difference_passes(runner: Runner, code: str) -> None:
         (POSITION, [[99]]),
         (EMPTY_WINDOW, [[99]]),
         (OVERFLOW, {"x": 1e200}),
+        (CANCELLING, {"x": 1.000000000003e-5}),
         (TOO_LONG.replace("abcdefg", "abc"), DataError("value too long")),
     ],
 )
