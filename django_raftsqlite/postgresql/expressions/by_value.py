@@ -6,7 +6,7 @@ from copy import copy
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
-from django.db.models import BinaryField, Count, OrderBy, TextField, Window, lookups
+from django.db.models import BinaryField, Count, OrderBy, TextField, lookups
 from django.db.models.expressions import ColPairs, ExpressionList, Ref
 from django.db.models.fields import json as keys
 from django.db.models.functions import Greatest, Least, NullIf
@@ -29,7 +29,7 @@ from ..functions.collation import CONTAINER_ORDERS, EN_US
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
 from .json import constant, document, is_cheap, joined, located, parameter
-from .sql import NO_COLLATION, Rewritten, call, fill, ordinary, refusal
+from .sql import NO_COLLATION, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal
 from .types import TEXT, type_of_field
 
 _OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
@@ -214,14 +214,9 @@ def _order(node: Any, compiler: Any) -> Sql | None:
     return ordinary(node, compiler)
 
 
-@translates(Window)
-def _partition(node: Any, compiler: Any) -> Sql | None:
-    sources = node.partition_by.get_source_expressions() if node.partition_by else []
-    if not any(is_json(field_of(each)) for each in sources):
-        return None
-    node = node.copy()
-    node.partition_by = with_sources(node.partition_by, list(map(by_value, sources)))
-    return ordinary(node, compiler)
+@translates(PartitionKey)
+def _partition_key(node: Any, compiler: Any) -> Sql:
+    return argument(by_value(node.source_expressions[0]), compiler)
 
 
 @translates(Count)

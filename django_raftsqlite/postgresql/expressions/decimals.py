@@ -254,7 +254,9 @@ def _in_python(node: Any, compiler: Any) -> Sql:
 
 
 def _exact_window(node: Any, compiler: Any) -> Sql:
-    return over(node, compiler, _in_python if isinstance(node.source_expression, AGGREGATES) else exact)
+    # OVER must follow a single call, and an aggregate's exact form can be a larger expression.
+    is_aggregate = isinstance(node.source_expression, (*AGGREGATES, models.Max, models.Min))
+    return over(node, compiler, _in_python if is_aggregate else exact)
 
 
 def _exact_choice(node: Any, compiler: Any) -> Sql:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
-from django.db.models.expressions import Col, CombinedExpression, Ref
+from django.db.models.expressions import Col, CombinedExpression, ExpressionList, Ref
 
 from ...compiler import regrouped
 from ..translations import Sql
@@ -85,6 +85,10 @@ def by_django(node: Any, compiler: Any) -> Sql:
     return found
 
 
+class PartitionKey(models.Func):
+    """An expression in a window's PARTITION BY clause. :mod:`.by_value` translates it."""
+
+
 def over(window: Any, compiler: Any, write: Writer) -> Sql:
     """Return a Window, with ``write`` for the function before OVER."""
     copy, source = window.copy(), window.source_expression.copy()
@@ -96,6 +100,8 @@ def over(window: Any, compiler: Any, write: Writer) -> Sql:
         chosen = models.Case(models.When(condition, then=value), output_field=declared_field(value))
         source.source_expressions, source.filter = [chosen], None
     copy.source_expression = Rewritten(source, write)
+    if window.partition_by is not None:
+        copy.partition_by = ExpressionList(*map(PartitionKey, window.partition_by.get_source_expressions()))
     found: Sql = copy.as_sql(compiler, compiler.connection)
     return found
 
