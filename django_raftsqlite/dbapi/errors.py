@@ -124,9 +124,11 @@ def borrowed(pool: ReaderPool) -> Iterator[SQLiteConnection]:
         reader = pool.acquire()
         try:
             yield reader
-            if reader.in_transaction:  # now, so that an interruption of release() leaves no snapshot
-                reader.execute("ROLLBACK")
         finally:
-            pool.release(reader)
+            try:
+                if reader.in_transaction:  # now, so that an interruption of release() leaves no snapshot
+                    reader.execute("ROLLBACK")
+            finally:
+                pool.release(reader)
     except apsw.Error as error:
         raise from_reader(error) from error

@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from typing import Any, Protocol
 
 from ..common.clock import monotonic
-from ..common.interruptions import is_interruption
+from ..common.interruptions import is_interruption, raise_if_interruption
 from ..common.priority import PRIORITY
 from ..common.shortages import outlives_shortages, start_thread
 
@@ -63,6 +63,14 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         return monotonic()
+
+    def _write_to_self(self) -> None:
+        """Wake the loop. asyncio's own method drops every OSError, and so a TimeoutError from a signal handler."""
+        try:
+            if (waker := self._csock) is not None:  # type: ignore[attr-defined]
+                waker.send(b"\0")
+        except OSError as error:  # A full socket wakes the loop anyway, and a closed one has no loop to wake.
+            raise_if_interruption(error)
 
 
 class LoopThread:

@@ -15,4 +15,7 @@ from tests.support.seeds import choose_seed
 @pytest.mark.parametrize("words", [["--seeds=150"], ["--seeds=40", "--gevent"]], ids=["signals", "gevent"])
 def test_an_interruption_at_any_point_ends_only_its_own_job(words):
     command = [sys.executable, "-m", __package__, f"--start={choose_seed()}", *words]
-    subprocess.run(command, cwd=Path(__file__).parents[2], timeout=scaled(110), check=True)
+    done = subprocess.run(
+        command, cwd=Path(__file__).parents[2], timeout=scaled(110), stdout=subprocess.PIPE, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout

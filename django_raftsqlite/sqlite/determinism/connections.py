@@ -19,6 +19,7 @@ import apsw
 from ...common import files
 from ...common.clock import monotonic
 from ...common.file_locks import SQLITE_SHARED_BYTES, LockableFile
+from ...common.interruptions import raise_if_interruption
 from ...common.unhooked import UnhookedConnection
 from .. import forking
 from . import vfs
@@ -51,9 +52,11 @@ class OpenFiles:
 
     def __init__(self, path: str) -> None:
         self.shm, self.main = LockableFile(f"{path}-shm"), LockableFile(path)
-        with suppress(OSError):  # a file system may lack such locks
+        try:
             self.main.lock(fcntl.F_RDLCK, *SQLITE_SHARED_BYTES)
             self.shm.lock(fcntl.F_RDLCK, 128, 1)  # https://sqlite.org/walformat.html
+        except OSError as error:  # a file system may lack such locks
+            raise_if_interruption(error)
 
 
 _open_files: weakref.WeakValueDictionary[tuple[int, int], OpenFiles] = weakref.WeakValueDictionary()
@@ -92,6 +95,7 @@ class SQLiteConnection(UnhookedConnection):
                     key = status.st_dev, status.st_ino
                     self.files = _open_files[key] = _open_files.get(key) or OpenFiles(self.filename)
                 except OSError as error:
+                    raise_if_interruption(error)
                     raise apsw.CantOpenError(f"unable to open database file: {error}") from error
 
     def release_files(self) -> None:
