@@ -33,6 +33,8 @@ class Machines:
         self.cluster.leader()
         write(self.cluster.nodes[0], "CREATE TABLE t(a)")
         self.cluster.settle()
+        for node in self.cluster.nodes:  # a read waits until the leader has confirmed that a new node has caught up
+            assert read(node, "SELECT count(*) FROM t") == [(0,)]
 
     def move(self, number: int, **other: str) -> None:
         """Start a node again, on another machine."""
