@@ -23,7 +23,8 @@ import secrets
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
 from math import inf
@@ -33,7 +34,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
-from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
+from ..exceptions import Error, HostLost, LeaseTimeout, TransactionConflict, Unavailable
 from ..node.api import Author, Ended, LeaseLost, LockTimeouts, Moved, Node, WriteSession, Yields
 from ..sqlite.entry import Base, Counts, Fence, NewIds, Parameters, Result, Statement, result_digest
 from ..sqlite.errors import StatementError
@@ -619,7 +620,7 @@ class Transaction(ABC):
 
     def savepoint(self, name: str) -> None:
         """Run SAVEPOINT. Until there is a write session, the savepoint is only recorded."""
-        with self._mutex:
+        with self._mutex, self._lost_on_error():
             self._control(f"SAVEPOINT {quoted(name)}")
             self._savepoints.append(Savepoint(name.lower(), self._write_count))
 
@@ -632,7 +633,7 @@ class Transaction(ABC):
         if self._implicit and place == 0:
             self.commit()
             return
-        with self._mutex:
+        with self._mutex, self._lost_on_error():
             self._control(f"RELEASE {quoted(name)}")
             del self._savepoints[place:]
 
@@ -642,10 +643,21 @@ class Transaction(ABC):
         The savepoint stays open. The script keeps the undone statements, because the application saw their results.
         """
         place = self._place(name)
-        self._control(f"ROLLBACK TO {quoted(name)}")
+        with self._lost_on_error():
+            self._control(f"ROLLBACK TO {quoted(name)}")
         mark = self._savepoints[place].mark
         self._net[mark:] = [write for write in self._net[mark:] if not write.undone]
         del self._savepoints[place + 1 :]
+
+    @contextmanager
+    def _lost_on_error(self) -> Iterator[None]:
+        """Roll back if a savepoint's statement fails. Django hides that error, so COMMIT must raise one too."""
+        try:
+            yield
+        except Error as error:
+            if self.lost is None and not self.over:
+                self._lose(error)
+            raise
 
     def _control(self, sql: str) -> None:
         if self.session is not None:

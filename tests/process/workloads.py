@@ -15,6 +15,7 @@ import random
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -157,7 +158,14 @@ class Load:
                     row.text = text
                     row.save()
 
-        if self._attempt("insert", text, rng.choice([alone, alone, together])) and rng.random() < 0.2:
+        def undone_last() -> None:
+            with transaction.atomic():
+                Event.objects.create(text=text)
+                with suppress(InsufficientFunds), transaction.atomic():
+                    Event.objects.create(text="of a savepoint that was undone")
+                    raise InsufficientFunds
+
+        if self._attempt("insert", text, rng.choice([alone] * 4 + [together, undone_last])) and rng.random() < 0.2:
             # A local read in the same process must always see an acknowledged write.
             try:
                 with reads("local"):

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from unittest import mock
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, transaction
 from ledger.models import Account
 
-from django_raftsqlite import TransactionConflict, notices, reads
+from django_raftsqlite import TransactionConflict, exceptions, notices, reads
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.gateway.connections import serializable
 from django_raftsqlite.keys import Namespace
+from django_raftsqlite.node.api import LeaseLost
 from tests.support.nodes import eventually
+from tests.support.row_locks import ask_manager, prefer_the_lease
 
 IsolationLevel = IntEnum("IsolationLevel", "READ_UNCOMMITTED READ_COMMITTED REPEATABLE_READ SERIALIZABLE")
 
@@ -77,6 +80,36 @@ def test_a_new_key_blocks_no_other_key(read_committed, elsewhere):
     assert [keys.get(each) for each in ("new", "old", "other")] == [2, 2, 5]
     for each in ("new", "old", "other"):
         keys.delete(each)
+
+
+def expire_the_locks(open_transaction, _patch):
+    ask_manager(connection.connection.node.backend(), lambda manager: manager.revoke(open_transaction._locks.name))
+
+
+def time_out_at_the_lock_manager(open_transaction, patch):
+    patch.setattr(open_transaction._locks, "_answers", mock.Mock(side_effect=exceptions.LeaseTimeout("locked")))
+
+
+def lose_the_lease_for_good(open_transaction, patch):
+    patch.setattr(open_transaction.session, "execute", mock.Mock(side_effect=LeaseLost("another leader")))
+    patch.setattr(type(open_transaction.deadline), "for_statement", lambda _: 0.0)
+
+
+@pytest.mark.parametrize("fault", [expire_the_locks, time_out_at_the_lock_manager, lose_the_lease_for_good])
+@pytest.mark.parametrize("then", ["end", "write"])
+def test_a_failed_rollback_of_an_inner_block_fails_the_outer_one(read_committed, monkeypatch, fault, then):
+    """atomic() hides the error of ROLLBACK TO, and would roll the outer block back without an exception."""
+    if fault is lose_the_lease_for_good:
+        prefer_the_lease(monkeypatch)
+    with pytest.raises(TransactionConflict), transaction.atomic():
+        Account.objects.create(name="outer")
+        with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError), transaction.atomic():
+            Account.objects.create(name="inner")
+            fault(connection.connection.transaction, patch)
+            raise ZeroDivisionError
+        if then == "write":
+            Account.objects.create(name="later")
+    assert not Account.objects.exists()
 
 
 def test_a_services_own_transaction_is_serializable(read_committed, elsewhere):
