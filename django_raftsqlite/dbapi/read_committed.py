@@ -542,7 +542,7 @@ class ReadCommittedTransaction(CooperativeTransaction):
                 for pragma in (write for write in removed if not write.undone):
                     pragma.lock_mark = removed[0].lock_mark
                     self._write_set.add(pragma)
-                with self._lost_on_error(), suppress(Unavailable, HostLost):  # the rows then stay locked until the end
+                with self._lost_on_error(), suppress(Unavailable, HostLost):  # the rows then stay locked
                     self._locks.send_reductions()
 
     # ---- the end
