@@ -14,13 +14,13 @@ def test_origins_that_cannot_expire_cost_one_entry_after_each_change(tmp_path, m
     def settled() -> int:
         enough = len(ticks) + 5
         eventually(lambda: len(ticks) > enough, "the node has ticked")
-        return len(proposals)
+        return proposals.count(id(node.backend()._leader_client.leader))  # other tests' nodes may be open
 
     ticks, proposals, tick = [], [], host.HostedNode._tick_expiry
     monkeypatch.setattr(host, "ORIGINS_KEPT", -1)
     monkeypatch.setattr(host, "EXPIRE_INTERVAL_SECONDS", 0)
     monkeypatch.setattr(host.HostedNode, "_tick_expiry", lambda *arguments: ticks.append(tick(*arguments)))
-    monkeypatch.setattr(Leader, "expire_origins", lambda _: proposals.append(None))
+    monkeypatch.setattr(Leader, "expire_origins", lambda leader: proposals.append(id(leader)))
     (node,) = Cluster(tmp_path, 1).nodes
     connection = Connection(node, timeout=30)
     try:
