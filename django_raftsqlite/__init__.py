@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from .tokens import session_token
     from .transactions import concurrent
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 __all__ = [
     "CommitOutcomeUnknown",

@@ -9,7 +9,7 @@ cluster begins at version 1. A constant that only guards a message between membe
 that message can connect.
 """
 
-OLDEST, NEWEST = 1, 9
+OLDEST, NEWEST = 1, 10
 """The oldest and newest protocol versions that this release supports."""
 
 # Version 2

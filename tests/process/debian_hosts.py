@@ -70,7 +70,7 @@ def prepare(debian: Path) -> None:
     subprocess.run(["rm", "-rf", wheels], check=True)
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--constraint", ROOT / "constraints.txt"]
     subprocess.run([*pip, "--wheel-dir", wheels, f"{ROOT}[certs,encryption]", *WHEELS], check=True)
-    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format[5-9]/*.whl"), wheels], check=True)
+    subprocess.run(["cp", *ROOT.glob("tests/fixtures/format*/*-0.[3-9].*.whl"), wheels], check=True)
     subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", ROOT, wheels / "raftsqlite.git"], check=True)
 
 
