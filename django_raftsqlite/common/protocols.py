@@ -3,7 +3,7 @@
 Each ``*_SINCE`` constant is the first version with a feature. No member uses a feature before the cluster uses that
 version, which ``node/protocol.py`` decides.
 
-The constants here stay forever, although no release before 0.6.0 can connect. Each one decides what a log or a
+The constants here stay forever, although no release before 0.9.0 can connect. Each one decides what a log or a
 database holds, or how an entry is replayed. Old logs and archives must give the same rows as before, and every new
 cluster begins at version 1. A constant that only guards a message between members can go once no release without
 that message can connect.

@@ -43,7 +43,6 @@ FORMATS = [release for release, sets in EXPECTED.items() if "one" in sets]
 PRESENT = Path(__file__).parents[2]
 (FIRST,) = FIXTURES.glob("format1/*.whl")
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
-(EIGHTH,) = FIXTURES.glob("format8/*.whl")
 
 ALONE = ("localhost", "localhost", "")
 
@@ -324,7 +323,7 @@ def test_a_group_of_three_is_upgraded_node_by_node_while_it_writes(
     def node(number: int, release: Path) -> Node:
         return start(release, folder / f"n{number}", PEERS[number], " ".join(PEERS), SECRET)
 
-    nodes = [node(number, EIGHTH) for number in range(3)]  # the oldest release that can connect
+    nodes = [node(number, PREVIOUS) for number in range(3)]  # the oldest release that can connect
     for each in nodes:
         each.ready()
     expected = EXPECTED["format4"]["three"]

@@ -23,6 +23,8 @@ from .state import Disturbance
 from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
+OLDEST_MEMBER = 9
+"""The newest protocol of 0.9.0. Later releases refuse the members of earlier ones."""
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
 """A line of requirements.txt that installs the same code every time."""
 
@@ -104,6 +106,11 @@ class Machine:
         downgrade = running and new["protocol"] < old["protocol"]
         if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:
             raise Failure(f"the cluster uses protocol {used}, which the deployed django-raftsqlite lacks")
+        if running and old["protocol"] < OLDEST_MEMBER < new["protocol"]:
+            raise Failure(
+                "the running django-raftsqlite is older than 0.9.0, and the new one would refuse its members. Deploy "
+                "each release up to 0.9.0 first, or stop the service on all machines and deploy again"
+            )
         # A founder whose first deploy is unfinished has a log, but perhaps no cluster yet.
         has_data = Path("/var/lib", self._name, "db.sqlite3.raft/log.sqlite3").exists()
         state = "running" if running else "stopped" if has_data and not self._state.get("founder") else "new"

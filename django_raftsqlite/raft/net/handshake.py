@@ -24,8 +24,7 @@ A hello names the oldest and the newest protocol version that the sender support
 common. Hellos and proofs have the same form in all versions, so that a refused node learns the reason. Any new data
 goes into the facts.
 
-A release before 0.6.0 is refused by its version number, because members rely on everything that 0.6.0 knows. The
-protocol version cannot identify a release, since every new cluster begins at protocol 1.
+A release before 0.9.0 is refused by its version number, because members rely on everything that 0.9.0 knows.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ MAGIC = "django-raftsqlite"
 MAX_FACT_LENGTH = 512
 """The maximum length, in characters, of one value that a handshake reports, such as the SQLite version."""
 
-_TOO_OLD = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
+_TOO_OLD = tuple(f"0.{minor}." for minor in range(9))
 _NONCE = 32
 _PROOF = 32
 _REFUSAL = 300
@@ -364,6 +363,7 @@ class Handshake:
             self._theirs = Hello.parse(message, self._identity)
             self._check(self._theirs)
             if self._dial is not None:
+                _check_release(self._theirs)  # after our proof, the other side would begin the session
                 first, *others = (self._proof("dialer", key) for key in self._identity.keys)
                 return {"proof": first, "also": others[0]} if others else {"proof": first}
             self._mine = self._identity.hello(self._theirs.source)
@@ -371,6 +371,7 @@ class Handshake:
         key = self._key_of(message)
         if key is None:
             raise HandshakeError("its secret is not this cluster's secret", reply=True)
+        _check_release(self._theirs)
         self._compare_facts(self._theirs)
         self.peer = self._theirs.source
         return None if self._dial is not None else {"proof": self._proof("acceptor", key)}
@@ -407,12 +408,6 @@ class Handshake:
 
     def _check(self, hello: Hello) -> None:
         identity = self._identity
-        if hello.package.startswith(_TOO_OLD):
-            raise HandshakeError(
-                f"{_short(hello.source)} runs {MAGIC} {_short(hello.package)}, which is too old for {__version__}. "
-                "Upgrade all nodes to 0.7.0 first, release by release, or stop all nodes and upgrade them together",
-                reply=True,
-            )
         if hello.cluster != identity.cluster and hello.fresh == identity.fresh:
             if not hello.cluster or not identity.cluster:
                 raise HandshakeError(
@@ -480,6 +475,15 @@ class Handshake:
         both = (self._mine, self._theirs) if self._dial is not None else (self._theirs, self._mine)
         text: bytes = msgpack.packb((label, *(hello.transcript() for hello in both)))
         return hmac.digest(key, text, "sha256")
+
+
+def _check_release(hello: Hello) -> None:
+    if hello.package.startswith(_TOO_OLD):
+        raise Unfit(
+            f"{_short(hello.source)} runs {MAGIC} {_short(hello.package)}, which is too old for {__version__}. "
+            "Bring all nodes to 0.9.0 first, one release at a time, or stop all nodes and upgrade them together",
+            reply=True,
+        )
 
 
 def _protocols(value: object) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""A member of a release before 0.6.0 is told that it is too old, and nobody else is."""
+"""A member of a release before 0.9.0 is told that it is too old, and nobody else is."""
 
 from __future__ import annotations
 
@@ -6,26 +6,44 @@ from dataclasses import replace
 
 import pytest
 
-from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Identity
+from django_raftsqlite.raft.net.handshake import Handshake, HandshakeError, Identity, Unfit
 
 LOW, HIGH = "127.0.0.1:7101", "127.0.0.1:7102"
 
 
-def present(address: str) -> Identity:
-    return Identity(address, frozenset({LOW, HIGH} - {address}), b"c" * 16, "s3cret", (1, 6))
+def shake(*, dialer=None, acceptor=None, secret="s3cret"):
+    """Run a handshake in which one side names another release. Return both sides."""
+
+    def identity(address, release):
+        class Release(Identity):
+            def hello(self, to):
+                return replace(super().hello(to), package=release) if release else super().hello(to)
+
+        return Release(address, frozenset({LOW, HIGH} - {address}), b"c" * 16, secret if release else "s3cret")
+
+    sides = [Handshake(identity(HIGH, dialer), dial=LOW), Handshake(identity(LOW, acceptor))]
+    message = sides[0].start()
+    while message is not None:
+        sides.reverse()
+        message = sides[0].receive(message)
+    return sides
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
-@pytest.mark.parametrize(("here", "there"), [(LOW, HIGH), (HIGH, LOW)], ids=["dialled", "dialling"])
-def test_the_hello_of_an_old_release_is_refused_with_the_cure(here: str, there: str, release: str) -> None:
-    handshake = Handshake(present(here), dial=there if here == HIGH else None)
-    with pytest.raises(HandshakeError, match=rf"'{release}', which is too old .* to 0\.7\.0 first") as caught:
-        handshake.receive(replace(present(there).hello(here), package=release).wire())
+@pytest.mark.parametrize("release", [f"0.{minor}.0" for minor in range(1, 9)])
+@pytest.mark.parametrize("side", ["dialer", "acceptor"])
+def test_an_old_release_is_refused_with_the_cure(side, release):
+    """The status shows the text of an Unfit, whichever side has dialled."""
+    with pytest.raises(Unfit, match=rf"'{release}', which is too old .* to 0\.9\.0 first") as caught:
+        shake(**{side: release})
     assert caught.value.answer == {"refused": str(caught.value)}
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.40.0", "0.10.0", "1.0.1"])
-def test_a_later_release_is_answered_whatever_its_protocol(release: str) -> None:
-    hello = replace(present(HIGH).hello(LOW), package=release, protocols=(1, 1))
-    answer = Handshake(present(LOW)).receive(hello.wire())
-    assert answer is not None and answer["to"] == HIGH
+def test_a_caller_without_the_secret_cannot_make_a_member_look_old():
+    with pytest.raises(HandshakeError, match="not this cluster's secret"):
+        shake(dialer="0.8.0", secret="another")
+
+
+@pytest.mark.parametrize("release", ["0.9.0", "0.9.1", "0.40.0", "0.10.0", "1.0.1"])
+@pytest.mark.parametrize("side", ["dialer", "acceptor"])
+def test_a_later_release_gets_a_session(side, release):
+    assert all(each.done for each in shake(**{side: release}))
