@@ -101,3 +101,8 @@ ENCRYPTED_ARCHIVE_SINCE = 9
 """Segments of the archive may be encrypted. A leader of an older release would delete such a segment as damaged."""
 LOCK_MANAGER_SINCE = 9
 """The leader manages row locks and ids in memory. The log may hold write sets, refusals and revocations of locks."""
+
+# Version 10
+
+KEYED_DIGESTS_SINCE = 10
+"""Changed rows are hashed by their keys, and not in the way in which a version of SQLite lists them."""

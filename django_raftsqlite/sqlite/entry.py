@@ -222,6 +222,8 @@ class ChangeFormat(enum.IntEnum):
     """
     TABLES = 3
     """The kind of digest that hashes whole tables, for a dry run whose changes could not be recorded."""
+    BY_KEY = 4
+    """The kind of digest that hashes small changes by their keys, from ``KEYED_DIGESTS_SINCE`` on."""
 
 
 class SeenChanges(NamedTuple):

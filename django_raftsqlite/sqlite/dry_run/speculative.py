@@ -10,7 +10,7 @@ import apsw
 
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
-from ...common.protocols import COUNTS_SINCE, LOCK_MANAGER_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
+from ...common.protocols import COUNTS_SINCE, KEYED_DIGESTS_SINCE, LOCK_MANAGER_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import SQLiteConnection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -134,7 +134,8 @@ class SpeculativeConnection:
         Return None if there is nothing to compare, as when the cluster's protocol is too old.
         Raises apsw.InterruptError.
         """
-        seen = self._recorder.seen(disturbed=self._disturbed or bool(self._locking and self._locking.undid_changes))
+        disturbed = self._disturbed or bool(self._locking and self._locking.undid_changes)
+        seen = self._recorder.seen(disturbed=disturbed, keyed=self._protocol >= KEYED_DIGESTS_SINCE)
         if self._reached is not None and (seen is None or not seen.digest):
             return self._reached.seen() or seen
         return seen

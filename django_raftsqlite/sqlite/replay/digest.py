@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
 from typing import Any
 
 import apsw
@@ -15,7 +17,7 @@ from ..text import quoted
 from .rowids import LARGEST_BYTES, watching
 
 _STREAM_ABOVE = 64 * 1024
-"""The size in bytes from which a changeset is hashed as a stream."""
+"""The size in bytes from which a changeset is hashed as a stream, and as it is listed."""
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The memory limit for recording a transaction. A recording holds the former content of every changed row."""
@@ -28,6 +30,7 @@ that fits in memory is always within the limit, even if the file stores text in 
 """
 
 _MAX_BY_ROW_BYTES = 1024 * 1024  # a larger changeset gets no hash that ignores row order
+_MAX_KEY_COLUMNS = 100  # versions of SQLite differ in how many hundreds they can record
 
 _FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
@@ -88,8 +91,8 @@ class Recorder:
         """Whether all changes since :meth:`start` are recorded."""
         return self._session is not None and self._session.enabled
 
-    def feed(self, digest: hashlib.blake2b) -> bool:
-        """Add the recorded changeset to the hash ``digest``.
+    def feed(self, digest: hashlib.blake2b, *, keyed: bool = False) -> bool:
+        """Add the recorded changeset to the hash ``digest``. If ``keyed``, add it :func:`by_key`.
 
         Return whether a row may have the largest possible rowid, after which SQLite would pick rowids at random.
         Raises apsw.SQLError if SQLite cannot produce the changeset. That depends only on the schema, and happens for
@@ -99,9 +102,9 @@ class Recorder:
         assert session is not None
         if session.is_empty:
             return False
-        if session.changeset_size < _STREAM_ABOVE:
+        if session.changeset_size < (_MAX_BY_ROW_BYTES if keyed else _STREAM_ABOVE):
             changes = session.changeset()
-            digest.update(changes)
+            digest.update(by_key(changes) if keyed else changes)
             return LARGEST_BYTES in changes
 
         def update(piece: memoryview[int]) -> None:
@@ -112,12 +115,13 @@ class Recorder:
         session.changeset_stream(update)
         return True
 
-    def seen(self, *, disturbed: bool) -> SeenChanges | None:
+    def seen(self, *, disturbed: bool, keyed: bool) -> SeenChanges | None:
         """Return a hash of the rows changed in a dry run, which each node checks when it applies the transaction.
 
         The result has no hash if the changes could not be recorded, and is None if no comparison is possible for
         another reason. Pass ``disturbed`` if the dry run rolled back some of its changes. The nodes never make those
-        changes, and may list the rows in a different order, so the hash then ignores the order.
+        changes, and may list the rows in a different order, so the hash then ignores the order. ``keyed`` is as for
+        :meth:`feed`.
         """
         session = self._session
         if session is None:
@@ -125,19 +129,20 @@ class Recorder:
         if not self.complete:
             return SeenChanges(ChangeFormat.COUNTED, b"")
         try:
-            return self._seen(session, disturbed)
+            return self._seen(session, disturbed, keyed)
         except apsw.SQLError:
             return SeenChanges(ChangeFormat.COUNTED, b"")
 
-    def _seen(self, session: apsw.Session, disturbed: bool) -> SeenChanges | None:
-        if not disturbed:
-            digest = hashlib.blake2b(digest_size=32)
-            self.feed(digest)
-            return SeenChanges(ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
-        by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
-        if by_row is None or _may_list_undone(session) or _may_list_undone_key(session, self._connection):
-            return None
-        return SeenChanges(ChangeFormat.BY_ROW, by_row)
+    def _seen(self, session: apsw.Session, disturbed: bool, keyed: bool) -> SeenChanges | None:
+        if disturbed:
+            by_row = self.by_row() if session.changeset_size < _MAX_BY_ROW_BYTES else None
+            if by_row is None or _may_list_undone(session) or _may_list_undone_key(session, self._connection):
+                return None
+            if not keyed or session.changeset_size >= _STREAM_ABOVE:
+                return SeenChanges(ChangeFormat.BY_ROW, by_row)
+        digest = hashlib.blake2b(digest_size=32)
+        self.feed(digest, keyed=keyed)
+        return SeenChanges(ChangeFormat.BY_KEY if keyed else ChangeFormat.RECORDED, digest.digest()[:SEEN_BYTES])
 
     def by_row(self) -> bytes | None:
         """Return a hash of the changed rows that ignores their order, which rolled-back changes can affect.
@@ -211,6 +216,35 @@ class Recorder:
             self._connection.set_progress_handler(None, id=Recorder)
 
 
+def by_key(changeset: bytes) -> bytes:
+    """Return what became of each primary key in a changeset, in a form that does not depend on the listing.
+
+    If a key changes to an equal one, as from 'a' to 'A', SQLite 3.55 lists a DELETE and an INSERT. Earlier versions
+    list an UPDATE of the key instead of the DELETE, and may list a row twice. A large changeset, or one with
+    invalid text, is returned as it is. Raises apsw.SQLError if some version might be unable to list the changes.
+    """
+    if len(changeset) >= _STREAM_ABOVE:
+        return changeset
+    packed, rows, table = _packer().pack, dict[bytes, bytes](), None
+    changes: Any = apsw.Changeset.iter(changeset)
+    try:
+        for change in changes:
+            old, new = change.old, change.new
+            if change.name != table:
+                table, columns = change.name, sorted(change.pk_columns)
+                if len(columns) > _MAX_KEY_COLUMNS:
+                    raise apsw.SQLError("too many columns in the primary key")
+                key_of = itemgetter(*columns)
+                same_key = key_of([apsw.no_change] * change.column_count)
+            if old is None:
+                rows.setdefault(packed((table, key_of(new))), packed(new))
+            else:
+                rows[packed((table, key_of(old)))] = packed((old, new) if new and key_of(new) == same_key else None)
+    except UnicodeDecodeError:
+        return changeset
+    return b"".join([key + rows[key] for key in sorted(rows)])
+
+
 def _may_list_undone(session: apsw.Session) -> bool:
     """Return whether a session may list a row whose change was undone, and which replay would not list.
 
@@ -262,8 +296,9 @@ def feed_schema(digest: hashlib.blake2b, connection: apsw.Connection) -> None:
 
 
 def _packed(value: object) -> bytes:
-    packed: bytes = new_packer(default=lambda _unchanged: _UNCHANGED).pack(value)
+    packed: bytes = _packer().pack(value)
     return packed
 
 
 _UNCHANGED = msgpack.ExtType(0, b"")  # stands for a column that an UPDATE did not change
+_packer = partial(new_packer, default=lambda _unchanged: _UNCHANGED)

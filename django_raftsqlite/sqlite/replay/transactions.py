@@ -9,7 +9,14 @@ from itertools import islice
 
 import apsw
 
-from ...common.protocols import BOUNDED_SINCE, COUNTS_SINCE, ORPHANS_SINCE, REPEATED_SINCE, TRIED_SINCE
+from ...common.protocols import (
+    BOUNDED_SINCE,
+    COUNTS_SINCE,
+    KEYED_DIGESTS_SINCE,
+    ORPHANS_SINCE,
+    REPEATED_SINCE,
+    TRIED_SINCE,
+)
 from ..determinism.capabilities import c_functions_of_statement
 from ..determinism.connections import SQLiteConnection
 from ..entry import (
@@ -31,7 +38,7 @@ from ..file.page_cache import WriterCache
 from ..sql.pragmas import STATE, StatePragmas
 from ..tables import announce_statistics
 from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
-from .digest import MAX_MEMORY_BYTES, Recorder, feed_outcome, feed_schema
+from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_outcome, feed_schema
 from .execution import result_of, run
 from .inserts import Inserts, Target
 from .parts import StoredStatements
@@ -110,7 +117,7 @@ class TransactionRunner:
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
         self._changed_schema = False
-        self._protocol = 0
+        self._protocol, self._keyed = 0, False
         self.statement = ""
         self.c_functions: frozenset[str] = frozenset()
 
@@ -214,7 +221,7 @@ class TransactionRunner:
             transaction.solo or state.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
         ):
             return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
-        self._protocol = protocol
+        self._protocol, self._keyed = protocol, protocol >= KEYED_DIGESTS_SINCE
         done = verbs(transaction.statements)
         definitions = not DDL.isdisjoint(done)
         connection = self._connection
@@ -289,11 +296,11 @@ class TransactionRunner:
         try:
             decision = run()
             if decision.changed:
-                decision.changes = self._changes()
+                decision.changes = self._changes(keyed=self._keyed)
                 if seen is not None:
-                    replayed = (
-                        self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else decision.changes[:SEEN_BYTES]
-                    )
+                    keyed = seen.way is ChangeFormat.BY_KEY  # the dry run may precede the switch of the protocol
+                    changes = decision.changes if keyed == self._keyed else self._changes(keyed=keyed)
+                    replayed = self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else changes[:SEEN_BYTES]
                     if replayed != seen.digest:
                         self._undo()
                         return _different("not the rows that its author saw change, or not in the same way")
@@ -319,7 +326,7 @@ class TransactionRunner:
                 return None
             if LARGEST_BYTES in changes:
                 self._rowids.forget()
-            decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
+            decision.changes = hashlib.blake2b(by_key(changes) if self._keyed else changes, digest_size=32).digest()
         return decision
 
     def _bounded(self, run: Callable[[], Decision]) -> Decision:
@@ -336,7 +343,7 @@ class TransactionRunner:
                 return self._counted(decision)
             self._recorder.check_size()
             if self._recorder.complete:
-                decision.changes = self._changes()
+                decision.changes = self._changes(keyed=self._keyed)
                 return decision
         finally:
             self._recorder.stop()
@@ -355,10 +362,10 @@ class TransactionRunner:
         self._rowids.forget()
         return self._connection.counters.written().to_bytes(8, "big")
 
-    def _changes(self) -> bytes:
+    def _changes(self, *, keyed: bool) -> bytes:
         digest = hashlib.blake2b(digest_size=32)
         try:
-            if self._recorder.feed(digest):
+            if self._recorder.feed(digest, keyed=keyed):
                 self._rowids.forget()
         except apsw.SQLError:
             return self._count()

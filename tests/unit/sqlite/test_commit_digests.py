@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-import apsw
 import pytest
 
 from django_raftsqlite.common.protocols import NEWEST
@@ -81,7 +80,7 @@ PROGRAMS = [
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_the_same_changes_are_committed(author: Author, program: tuple[str, ...]) -> None:
     assert author.run(*program).status is Status.DONE
-    assert author.way is ChangeFormat.RECORDED
+    assert author.way is ChangeFormat.BY_KEY
 
 
 @pytest.mark.parametrize(
@@ -91,7 +90,22 @@ def test_the_same_changes_are_committed(author: Author, program: tuple[str, ...]
 def test_what_was_undone_makes_no_difference(author: Author, program: tuple[str, ...], undone: str) -> None:
     whole = ("SAVEPOINT s", undone, "ROLLBACK TO s", "RELEASE s", *program)
     assert author.run(*whole, sent=program).status is Status.DONE
-    assert author.way is ChangeFormat.BY_ROW
+    assert author.way is ChangeFormat.BY_KEY
+
+
+@pytest.mark.parametrize("switches", [False, True])
+@pytest.mark.parametrize("way", [ChangeFormat.RECORDED, ChangeFormat.BY_ROW])
+@pytest.mark.parametrize(("row", "status"), [(3, Status.DONE), (4, Status.REPLAY_DIFFERS)])
+def test_a_dry_run_under_protocol_9_is_compared_by_its_own_rule(make_replica, switches, way, row, status) -> None:
+    replica = make_replica("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)", FILL.format(20, "'old'"))
+    replica.apply(use_protocol(9))
+    author = Author(replica)
+    item = author.item
+    author.item = lambda each: (replica.apply(use_protocol(NEWEST if switches else 9)), item(each))[1]
+    undone = ("SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s") * (way is ChangeFormat.BY_ROW)
+    outcome = author.run(*undone, *PROGRAMS[0], sent=(f"UPDATE t SET a = 1 WHERE id = {row}",))
+    author.speculative.close()
+    assert (author.way, outcome.status) == (way, status)
 
 
 @pytest.mark.parametrize("kind", ["real", "double precision", "integer", "decimal", "text", "blob"])
@@ -232,8 +246,7 @@ def test_a_table_whose_changes_sqlite_cannot_tell_is_written_all_the_same(
     replica.done("INSERT INTO w(x1) VALUES (1)")
     author = Author(replica)
     assert author.run("UPDATE w SET x1 = 2").status is Status.DONE
-    recordable = "KEY" in table and apsw.SQLITE_VERSION_NUMBER < 3_055_000
-    assert author.way is (None if protocol == 2 else ChangeFormat.RECORDED if recordable else ChangeFormat.COUNTED)
+    assert author.way is (None if protocol == 2 else ChangeFormat.COUNTED)
     assert (
         author.run("UPDATE w SET x1 = 3", "SELECT 1 FROM nowhere", sent=("UPDATE w SET x1 = 3",)).status
         is Status.DONE

@@ -7,10 +7,11 @@ import threading
 import time
 from pathlib import Path
 
+import apsw
 import pytest
 
 from django_raftsqlite.sqlite.determinism.connections import SQLiteConnection, open_writer
-from django_raftsqlite.sqlite.replay.digest import Recorder
+from django_raftsqlite.sqlite.replay.digest import Recorder, by_key
 from django_raftsqlite.sqlite.tables import create
 
 MANY = (
@@ -81,3 +82,51 @@ def test_other_threads_run_while_many_changes_are_hashed(connection: SQLiteConne
     recorder.stop()
     connection.close()
     assert enough
+
+
+LISTED_BY_3_54 = {
+    "UPDATE k SET n = 'A'": ("540201006b00120003014101000000000000000117000301610003014100"),
+    "UPDATE k SET n = 'A', v = 2": (
+        "540201006b0012000301410100000000000000021700030161010000000000000001030141010000000000000002"
+    ),
+    "INSERT INTO k VALUES ('b', 1); UPDATE k SET n = 'B' WHERE n = 'b'": (
+        "540201006b0012000301420100000000000000011200030142010000000000000001"
+    ),
+    "UPDATE k SET n = 'A'; UPDATE k SET n = 'a', v = 5": (
+        "540201006b001200030161010000000000000005170003016101000000000000000100010000000000000005"
+    ),
+    "REPLACE INTO k VALUES ('A', 3)": (
+        "540201006b0012000301410100000000000000031700030161010000000000000001030141010000000000000003"
+    ),
+}
+"""The changesets that SQLite 3.54.1 records in the table of :func:`listed`."""
+
+
+def listed(sql: str) -> bytes:
+    connection = apsw.Connection(":memory:")
+    connection.execute("CREATE TABLE k(n text COLLATE NOCASE PRIMARY KEY, v); INSERT INTO k VALUES ('a', 1)")
+    connection.execute("CREATE TABLE other(id INTEGER PRIMARY KEY)")
+    session = apsw.Session(connection, "main")
+    session.attach()
+    connection.execute(sql)
+    changeset = session.changeset()
+    connection.close()
+    return changeset
+
+
+@pytest.mark.parametrize("sql", LISTED_BY_3_54)
+def test_a_change_of_a_keys_case_is_hashed_alike_by_all_versions(sql: str) -> None:
+    assert by_key(listed(sql)) == by_key(bytes.fromhex(LISTED_BY_3_54[sql]))
+
+
+def test_the_order_in_which_rows_are_listed_does_not_count() -> None:
+    writes = ["INSERT INTO other VALUES (1)", "INSERT INTO other VALUES (257)", "UPDATE k SET v = 2"]
+    one, other = listed(";".join(writes)), listed(";".join(reversed(writes)))
+    assert one != other
+    assert by_key(one) == by_key(other)
+
+
+def test_other_rows_are_hashed_otherwise() -> None:
+    writes = [*LISTED_BY_3_54, "DELETE FROM k", "UPDATE k SET v = 2", "UPDATE k SET v = 2.0", "UPDATE k SET n = 'b'"]
+    writes += [f"UPDATE k SET v = CAST(x'{invalid}' AS text)" for invalid in (80, 81)]
+    assert len({by_key(listed(sql)) for sql in writes}) == len(writes)
