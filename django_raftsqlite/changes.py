@@ -11,13 +11,16 @@ from functools import partial
 from math import inf
 from typing import Any, Literal, NamedTuple, TypeVar
 
-from django.db import ProgrammingError, connections, router
-from django.db.backends.utils import strip_quotes
+import apsw
+from django.db import Error, ProgrammingError, connections, router
 from django.db.migrations.operations.base import Operation
-from django.db.models import Model
+from django.db.migrations.utils import resolve_relation
+from django.db.models import Model, QuerySet
 from django.db.transaction import TransactionManagementError
 
 from .common.clock import monotonic
+from .common.interruptions import is_interruption
+from .consistency import reads
 from .errors import (
     CommitOutcomeUnknown,
     HostLost,
@@ -31,7 +34,7 @@ from .gateway import Gateway, gateway
 from .gateway.connections import fenced, has_node, require_node
 from .locks import Held, lock
 from .migrating import watches
-from .migrating.watches import CHANGES, EXISTS, FOLLOWERS, NEWEST, TRIGGERS, WATCHED
+from .migrating.watches import CHANGES, NEWEST, POSITIONS, WATCHED, Watched, from_json, table_of
 
 __all__ = ["Unwatch", "Watch", "follow"]
 
@@ -41,7 +44,7 @@ T = TypeVar("T")
 
 BATCH_CHANGES = 1000
 PAUSE_SECONDS = 0.1
-"""The pause of a follower that has caught up. Each batch costs a write, so a busy table must give large ones."""
+"""The pause of a consumer that has caught up. Each batch costs a write, so a busy table must give large ones."""
 POLL_SECONDS = 1.0
 """The longest wait for a log entry, and the pause after an outage."""
 LOCK_WAIT_SECONDS = 3600.0
@@ -52,8 +55,9 @@ _OUTAGES = (Unavailable, HostLost, LeaseTimeout, CommitOutcomeUnknown, Transacti
 class Watch(Operation):
     """A migration operation that records all changes of a model's rows from now on, for :func:`follow`.
 
-    ``model_name`` is a model of the migration's app, or a label such as ``"auth.User"``. On other backends, the
-    operation does nothing. It raises NotSupportedError until all members run a release that has it.
+    ``model_name`` is a model of the migration's app, or a label such as ``"auth.User"``. The operation does
+    nothing on other backends, and for an unmanaged model without a table. It raises NotSupportedError until all
+    members run a release that has it.
     """
 
     reduces_to_sql = False
@@ -65,27 +69,35 @@ class Watch(Operation):
         self.model_name = model_name
 
     def state_forwards(self, app_label: str, state: Any) -> None:
-        pass
+        if found := self._model_state(app_label, state):
+            found.bases = (*(base for base in found.bases if base is not Watched), *[Watched] * self._adds)
+            state.reload_model(found.app_label, found.name_lower, delay=True)
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:  # noqa: ARG002
         self._run(app_label, schema_editor, to_state, adds=self._adds)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:  # noqa: ARG002
-        self._run(app_label, schema_editor, to_state, adds=not self._adds)
+        found = self._model_state(app_label, to_state)
+        self._run(app_label, schema_editor, to_state, adds=Watched in found.bases if found else not self._adds)
 
     def describe(self) -> str:
         return f"{type(self).__name__} the changes of {self.model_name}"
 
+    def _model_state(self, app_label: str, state: Any) -> Any:
+        """Return the state of the concrete model, or None if it is automatic, or its app has no migrations."""
+        key = resolve_relation(self.model_name, app_label)
+        return state.models.get(state.get_concrete_model_key(key)) if key in state.models else None
+
     def _run(self, app_label: str, editor: Any, state: Any, *, adds: bool) -> None:
-        app, _, name = self.model_name.rpartition(".")
-        model = state.apps.get_model(app or app_label, name)._meta.concrete_model
-        if model._meta.auto_created:  # Django replaces such a table by another, and a deleted link's id says nothing
-            raise ValueError(f"{self.model_name} cannot be watched: give its ManyToManyField a `through` model.")
-        if has_node(editor.connection) and router.allow_migrate_model(editor.connection.alias, model):
-            if adds:
-                watches.add(editor, _table_of(model), [field.column for field in model._meta.pk_fields])
-            else:
-                watches.remove(editor, _table_of(model))
+        model = state.apps.get_model(*resolve_relation(self.model_name, app_label))._meta.concrete_model
+        if not (has_node(editor.connection) and router.allow_migrate_model(editor.connection.alias, model)):
+            return
+        if not adds:
+            links = (field.remote_field.through for field in model._meta.local_many_to_many)
+            for each in (model, *(link for link in links if link._meta.auto_created)):
+                watches.remove(editor, table_of(each))
+        elif model._meta.can_migrate(editor.connection) or watches.fits(editor, model):
+            watches.add_watch(editor, model)
 
 
 class Unwatch(Watch):
@@ -129,20 +141,24 @@ def follow(
         End the loop after waiting this long for a change, or for the other process. An outage of this length raises
         its error. By default, the loop never ends, and outlasts outages.
     ``lease`` (seconds)
-        That of the follower's lock. If its process dies, another one continues after about as long.
+        That of the consumer's lock. If its process dies, another one continues after about as long.
     ``using``
-        The database. By default, it is the one to which the first model is written.
+        The database. By default, it is the one to which the models are written.
 
-    Raises ProgrammingError if a model or one of its parents is not watched, and TransactionManagementError within a
-    transaction.
+    Raises ProgrammingError if a model or one of its parents is not watched, or if the models are in several
+    databases. Raises TransactionManagementError within a transaction.
     """
     if not (isinstance(name, str) and models and all(isinstance(m, type) and issubclass(m, Model) for m in models)):
         raise TypeError('follow() takes a name and model classes, as in follow("search", Article).')
-    using = using or router.db_for_write(models[0])
+    owners: list[Any] = [each._meta.auto_created or each for each in models]
+    aliases = {each._meta.label: using or router.db_for_write(each) for each in owners}
+    using, *others = {*aliases.values()}
+    if others:
+        raise ProgrammingError(f"follow({name!r}) reads one database, so write a consumer for each: {aliases}.")
     require_node(connections[using])
     wait = LOCK_WAIT_SECONDS if timeout is None else min(timeout, LOCK_WAIT_SECONDS)
     own_lock = lock(watches.LOCK + name, lease=lease, wait=wait, using=using)
-    return _Follower(name, models, inf if timeout is None else timeout, using).run(own_lock)
+    return _Consumer(name, models, inf if timeout is None else timeout, using).run(own_lock)
 
 
 class _Position(NamedTuple):
@@ -153,12 +169,18 @@ class _Position(NamedTuple):
     id: int = 0
 
 
-class _Follower:
+class _Consumer:
     """One call of :func:`follow`. It belongs to the thread of the loop."""
 
     def __init__(self, name: str, models: Sequence[Any], timeout: float, using: str) -> None:
         self._name, self._timeout, self._using = name, timeout, using
-        self._models = {_table_of(each): each for model in models for each in (model, *model._meta.get_parent_list())}
+        concrete = [model._meta.concrete_model for model in models]
+        self._models = {
+            table_of(each): each for model in concrete for each in (model, *model._meta.get_parent_list())
+        }
+        self._own = {table_of(each) for model in concrete for each in _with_same_key(model)}
+        self._routes = [*dict.fromkeys(route for model in concrete for route in _routes(model, concrete))]
+        self._most_rows = BATCH_CHANGES // (1 + 2 * len(self._routes))
         self._tables = json.dumps(sorted(self._models))
         self._deadline = inf
 
@@ -184,15 +206,18 @@ class _Follower:
         while True:
             index = self._retrying(lambda: gateway(self._using).applied_index())
             batch, done, position = self._retrying(self._read)
+            if not done.tables:  # a reset during the first batch must find a row to delete
+                self._retrying(partial(self._save, held, _Position(id=position.id)))
             if batch.missed or batch.changes:
                 self._retrying(held.check)
                 yield batch
                 self._deadline = monotonic() + self._timeout
             if position != done:
                 self._retrying(partial(self._save, held, position))
-            if not (batch.missed or batch.changes) and monotonic() >= self._deadline:
+            is_full = position.id - done.id >= self._most_rows
+            if not (batch.missed or batch.changes or is_full) and monotonic() >= self._deadline:
                 return
-            if len(batch.changes) < BATCH_CHANGES:
+            if not is_full:
                 time.sleep(min(PAUSE_SECONDS, self._timeout))
                 self._retrying(partial(self._wait, index))
 
@@ -202,42 +227,58 @@ class _Follower:
 
     def _read(self) -> tuple[Batch, _Position, _Position]:
         """Return the next batch, and the positions before and after it, from one snapshot of this node's file."""
+        editor = connections[self._using].schema_editor()
+        with reads("local", using=self._using):
+            names = {watches.require(editor, model): table for table, model in self._models.items()}
         reader: Any
+        among = f"IN ({', '.join('?' * len(names))})"
         with gateway(self._using).reading() as reader:
-            names, since = self._watched(reader)
-            stored = reader.execute(f"SELECT tables, lineage, id FROM {FOLLOWERS} WHERE name = ?", (self._name,))
+            since = reader.execute(f"SELECT ifnull(max(since), 0) FROM {WATCHED} WHERE name {among}", [*names]).get
+            stored = reader.execute(f"SELECT tables, lineage, id FROM {POSITIONS} WHERE name = ?", (self._name,))
             done = _Position(*(stored.get or ()))
             oldest, last = reader.execute(f"SELECT (SELECT ifnull(min(id), 1) FROM {CHANGES}), {NEWEST}").get
             newest = _Position(self._tables, Gateway.lineage(reader).hex(), last)
             if done[:2] != newest[:2] or not max(since, oldest - 1) <= done.id <= last:
                 return Batch([], missed=True), done, newest
-            rows = reader.execute(
-                f"SELECT id, tbl_name, pk, operation FROM {CHANGES} "
-                f"WHERE id > ? AND tbl_name IN ({', '.join('?' * len(names))}) ORDER BY id LIMIT {BATCH_CHANGES}",
-                (done.id, *names),
-            ).fetchall()
-        keys = {name: _key_reader(self._models[table], connections[self._using]) for name, table in names.items()}
-        batch = Batch([Change(names[name], keys[name](pk), operation) for _, name, pk, operation in rows])
-        return batch, done, newest._replace(id=rows[-1][0]) if len(rows) == BATCH_CHANGES else newest
-
-    def _watched(self, reader: Any) -> tuple[dict[str, str], int]:
-        """Return the tables by their names in the changes, and the id since which all their changes are there."""
-        intact = f"(SELECT count(*) = 4 FROM {TRIGGERS} AND tbl_name = ?1 COLLATE NOCASE)"
-        query = f"SELECT name, since FROM {WATCHED} WHERE name = ?1 AND {intact}"
-        names, since = {}, 0
-        for table, model in self._models.items():
-            if not (found := reader.execute(EXISTS).get and reader.execute(query, (table,)).get):
-                raise ProgrammingError(
-                    f'follow({self._name!r}): the table {table} is not watched. Add Watch("{model._meta.label}") to '
-                    "a new migration, and run migrate."
+            query = f"SELECT * FROM {CHANGES} WHERE id > ? AND tbl_name {among} ORDER BY id LIMIT {self._most_rows}"
+            try:
+                rows = [(n, names[name], *rest) for n, name, *rest in reader.execute(query, (done.id, *names))]
+                batch = Batch([change for _, change in sorted(self._changes(rows), key=lambda each: each[0])])
+            except Exception as error:  # a field may raise anything
+                if is_interruption(error) or isinstance(error, Error | apsw.Error):
+                    raise
+                logger.warning(
+                    "the consumer %r reloads, since a key of %s cannot be read: %r", self._name, self._tables, error
                 )
-            names[found[0]], since = table, max(since, found[1])
-        return names, since
+                return Batch([], missed=True), done, newest
+        return batch, done, newest._replace(id=rows[-1][0]) if len(rows) == self._most_rows else newest
+
+    def _changes(self, rows: list[Any]) -> Iterator[tuple[float, Change]]:
+        """Yield the stored changes as those of the followed models, each with its id."""
+        read = partial(_read_value, connections[self._using])
+        for number, table, pk, text in (row for row in rows if row[1] in self._own):
+            fields = self._models[table]._meta.pk_fields
+            key = read(fields[0], pk) if len(fields) == 1 else tuple(map(read, fields, from_json(json.loads(pk))))
+            yield number, Change(table, key, text.partition("{")[0])
+        for column, model, target in self._routes:
+            numbers = {}
+            for number, _, pk, text in (row for row in rows if row[1] == table_of(column.model)):
+                if column is target:
+                    numbers[read(column, pk)] = number
+                elif "{" in text or column.model._meta.auto_created:  # the triggers of 0.9.0 record no ends
+                    ends = from_json(json.loads(text[text.index("{") :])[folded(column.column)])
+                    numbers |= {read(column, end): number for end in ends if end is not None}
+            present = QuerySet[Any](model, using=self._using).filter(**{f"{target.attname}__in": [*numbers]})
+            for value, key in present.order_by().values_list(target.attname, "pk"):
+                yield numbers.get(value, inf), Change(table_of(model), key, "update")
 
     def _save(self, held: Held, position: _Position) -> None:
+        """Store a position, unless a reset has deleted the row. Only a position without tables creates that."""
+        insert = f"INSERT OR IGNORE INTO {POSITIONS} (tables, lineage, id, name) VALUES (%s, %s, %s, %s)"
+        update = f"UPDATE {POSITIONS} SET tables = %s, lineage = %s, id = %s WHERE name = %s"
         connection = connections[self._using]
         with fenced(connection, held._held), connection.cursor() as cursor:
-            cursor.execute(f"REPLACE INTO {FOLLOWERS} VALUES (%s, %s, %s, %s)", [self._name, *position])
+            cursor.execute(update if position.tables else insert, [*position, self._name])
 
     def _retrying(self, step: Callable[[], T]) -> T:
         """Run a step outside of any transaction, and repeat it during an outage."""
@@ -256,24 +297,35 @@ class _Follower:
                     raise
                 if said is not type(error):
                     said = type(error)
-                    logger.warning("the follower %r waits for the database: %s", self._name, error)
+                    logger.warning("the consumer %r waits for the database: %s", self._name, error)
             time.sleep(POLL_SECONDS)
 
 
-def _table_of(model: Any) -> str:
-    return strip_quotes(model._meta.db_table)
+def _with_same_key(model: Any) -> list[Any]:
+    """Return a model and the parents whose primary key it shares. Nobody knows the keys of an automatic table."""
+    link = model._meta.pk.remote_field
+    inherits = link and link.parent_link and link.field.target_field.primary_key
+    return [] if model._meta.auto_created else [model, *(_with_same_key(link.model) if inherits else ())]
 
 
-def _key_reader(model: Any, connection: Any) -> Callable[[Any], Any]:
-    """Return the function that turns a stored key into the model's ``pk``, as a query would."""
-    columns = [field.get_col(model._meta.db_table) for field in model._meta.pk_fields]
-    converters = [connection.ops.get_db_converters(each) + each.get_db_converters(connection) for each in columns]
+def _routes(model: Any, followed: Sequence[Any]) -> Iterator[tuple[Any, Any, Any]]:
+    """Yield each column whose changes are updates of other rows, with the model and the field that find those."""
+    for parent in model._meta.get_parent_list():
+        if table_of(parent) not in map(table_of, _with_same_key(model)):
+            yield parent._meta.pk, model, parent._meta.pk
+    fields = (field for each in model._meta.apps.get_models() for field in each._meta.local_many_to_many)
+    if table_of(model) in (table_of(through) for field in fields if (through := field.remote_field.through)):
+        links = {each: each.related_model._meta.concrete_model for each in model._meta.fields if each.is_relation}
+        ends = [(link, end) for link, to in links.items() for end in followed if issubclass(end, to)]
+        for link, end in ends or [(link, to) for link, to in links.items() if to is model._meta.auto_created]:
+            yield link, end, link.target_field
 
-    def read(stored: Any) -> Any:
-        values = [stored] if len(columns) == 1 else watches.split_key(stored)
-        for place, column in enumerate(columns):
-            for convert in converters[place]:
-                values[place] = convert(values[place], column, connection)
-        return values[0] if len(columns) == 1 else tuple(values)
 
-    return read
+def _read_value(connection: Any, field: Any, stored: Any) -> Any:
+    """Return a stored key as a query would. Raises ValueError, or what the field raises, if it is malformed."""
+    value, column = stored, field.get_col(field.model._meta.db_table)
+    for convert in connection.ops.get_db_converters(column) + column.get_db_converters(connection):
+        value = convert(value, column, connection)
+    if field.get_prep_value(value) is None:
+        raise ValueError(f"{stored!r} is no value of {field}")
+    return value

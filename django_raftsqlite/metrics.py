@@ -28,7 +28,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector as BaseCollector
 
 from .backups.drill import last_drill
-from .migrating.watches import read_followers
+from .migrating.watches import read_consumers
 from .node.status_types import MemberStatus, NodeFigures, NodeStatus
 from .status import aliases, has_leader, node_figures, node_status, votes
 
@@ -42,11 +42,11 @@ Values = Iterable[tuple[tuple[str, ...], Any]]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """A node's status and metrics, and the followers of its changes."""
+    """A node's status and metrics, and the consumers of its changes."""
 
     status: NodeStatus
     figures: NodeFigures
-    change_followers: dict[str, dict[str, Any]] = field(default_factory=dict)
+    consumers: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def members(self, read: Callable[[MemberStatus], Any]) -> Values:
         """Return one figure of each member, labelled with the member's address."""
@@ -336,8 +336,8 @@ FIGURES: tuple[Figure, ...] = (
     Figure(
         GaugeMetricFamily,
         "change_follower_lag",
-        "Changes of watched tables that a follower has not passed yet. Beyond 100,000, it has to reload.",
-        lambda seen: [((name,), each["lag"]) for name, each in seen.change_followers.items()],
+        "Changes of watched tables that a consumer has not passed yet. Beyond 100,000, it has to reload.",
+        lambda seen: [((name,), each["lag"]) for name, each in seen.consumers.items()],
         ("follower",),
     ),
     # The cache
@@ -371,7 +371,7 @@ class Collector(BaseCollector):
         for alias in aliases():
             with suppress(Error, ImproperlyConfigured):
                 status = node_status(alias)
-                seen[alias] = Sample(status, node_figures(alias), read_followers(alias, status))
+                seen[alias] = Sample(status, node_figures(alias), read_consumers(alias, status))
             up.add_metric([alias], int(alias in seen))
         yield up
         for figure in FIGURES:

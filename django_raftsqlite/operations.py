@@ -14,6 +14,8 @@ from django.utils.functional import cached_property
 from django.utils.timezone import get_current_timezone
 
 from .dbapi.types import adapt
+from .migrating.watches import EXISTS, POSITIONS
+from .postgresql.marker import look_up
 from .sqlite.entry import SQLiteValue
 from .sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED
 from .sqlite.sql.selects import locking_options
@@ -78,6 +80,10 @@ class DatabaseOperations(SQLiteDatabaseOperations):
                 return [name for (name,) in cursor.execute(_WITH_CHILDREN, [table]).fetchall()]
 
         return with_children
+
+    def sql_flush(self, style: Any, tables: Any, **options: Any) -> list[str]:
+        positions = [POSITIONS] if tables and look_up(self.connection, EXISTS) else []  # the consumers begin anew too
+        return super().sql_flush(style, tables, **options) + super().sql_flush(style, positions)
 
     def force_group_by(self) -> list[str]:
         # Only SQLite before 3.39 needs GROUP BY TRUE.

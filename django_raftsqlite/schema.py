@@ -22,7 +22,7 @@ from .migrating.rebuild import Participant, Rebuild
 from .migrating.sequences import with_sequences
 from .migrating.skipping import Skipper
 from .migrating.undeclared import KeepingUndeclared, Undeclared, replacing_kept
-from .migrating.watches import KeepingWatches, keeping_watches, update_watches
+from .migrating.watches import KeepingWatches, Watched, add_watch, keeping_watches, update_watches
 from .postgresql.collation.companions import Companion
 from .postgresql.collation.editor import COLLATION_OPERATION, missing_companions, update_companions
 from .postgresql.inverted.editor import KeepingEntries, reconcile
@@ -177,6 +177,11 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
         if self.keeps_undeclared and not self.collect_sql and self.column_type(field):
             return Undeclared(self, model, former).room_for(field)
         return nullcontext()
+
+    def create_model(self, model):
+        super().create_model(model)
+        if Watched in model.__bases__ and self._rebuild is None and not self.collect_sql:  # DeleteModel is reversed
+            add_watch(self, model)
 
     def delete_model(self, model, handle_autom2m=True):
         super().delete_model(model, handle_autom2m)

@@ -18,7 +18,7 @@ from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.file.copying import layout_of, need_space
 from ..sqlite.free_space import use_best_temporary_folder
 from ..sqlite.replay.restoring import prepare
-from ..sqlite.service_tables import COMPANION
+from ..sqlite.service_tables import CHANGES, COMPANION
 from ..sqlite.tables import drop_internal_tables
 from ..sqlite.text import quoted
 from .progress import SILENT, Progress
@@ -58,9 +58,11 @@ def export(config: NodeConfig, get: Callable[[Path], T], target: Path, progress:
         prepare(fetched, prepared, layout, config.registrars, MODE)
         with closing(UnhookedConnection(str(prepared))) as writer:  # it notes the lock tokens for a restore
             drop_internal_tables(writer)
-            companions: Any = writer.execute("SELECT name FROM sqlite_schema WHERE name GLOB ?", [f"{COMPANION}*"])
-            for (name,) in companions.fetchall():  # plain SQLite could not write to their tables
-                writer.execute(f"DROP INDEX {quoted(name)}")
+            # Plain SQLite could not write beside those indexes. A consumer of a loaded file gets its triggers back.
+            ours = f"name GLOB '{COMPANION}*' OR type = 'trigger' AND name GLOB '{CHANGES}*'"
+            parts: Any = writer.execute(f"SELECT type, name FROM sqlite_schema WHERE {ours}")
+            for kind, name in parts.fetchall():
+                writer.execute(f"DROP {kind} {quoted(name)}")
         os.close(files.create(target, MODE))  # fails if somebody has taken the name meanwhile
         prepared.replace(target)
         files.sync(target.parent)

@@ -9,6 +9,7 @@ from django.apps import apps
 from django.db import connections, router
 from django.db.backends.utils import strip_quotes, truncate_name
 
+from ..migrating.watches import POSITIONS
 from ..postgresql.marker import MARKER
 from .codecs import SEARCH_VECTOR, Codec, codec_for, stored_type
 from .compatible import codec_of, is_compatible
@@ -30,7 +31,7 @@ class Plan:
         pairs: dict[str, tuple[Table, Table]] = {}
         omitted: dict[str, list[str]] = {}
         virtual = source.derived - source.tables.keys()
-        accounted = {"django_migrations", MARKER, *source.parts, *source.derived}
+        accounted = {"django_migrations", MARKER, POSITIONS, *source.parts, *source.derived}
         accounted |= source.views & target.tables.keys()
         for model in sorted(apps.get_models(include_auto_created=True), key=lambda each: not each._meta.managed):
             old, new = (Table(each, model, _table_name(each, model)) for each in (source, target))

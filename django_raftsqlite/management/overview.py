@@ -37,6 +37,7 @@ GROUPS = {
     "Repair": {
         "end": "roll back a transaction that blocks the others",
         "unlock": "take a lock away from its holder",
+        "consumer": "make a consumer of the change feed reload everything",
         "retry": "retry a stuck node's failed log entry now",
         "abort": "abort a request that the reachable members cannot apply",
         "snapshot": "truncate this node's Raft log",

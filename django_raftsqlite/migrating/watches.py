@@ -7,20 +7,19 @@ and the id ``since`` which the triggers have seen all changes.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import apsw
-from django.db import NotSupportedError
+from django.db import NotSupportedError, ProgrammingError
+from django.db.backends.utils import strip_quotes
 
-from ..common.protocols import CHANGE_FEED_SINCE
+from ..common.protocols import CHANGE_FEED_SINCE, COMPARING_WATCHES_SINCE
 from ..exceptions import Error
-from ..gateway import Gateway, NodeStatus, gateway
+from ..gateway import NodeStatus, gateway
 from ..sqlite import service_tables
-from ..sqlite.tables import read_protocol
-from ..sqlite.text import quoted, traits
+from ..sqlite.text import folded, has_keyword, names, quoted, traits
 from .rebuild import Participant
 
 MOST_KEPT = 100_000
@@ -29,34 +28,51 @@ DELETED_AT_ONCE = 100
 
 CHANGES = service_tables.CHANGES
 WATCHED = f"{CHANGES}_tables"
-FOLLOWERS = "raftsqlite_followers"
-"""The followers' positions. No trigger writes them, so they are in an ordinary table."""
+POSITIONS = "raftsqlite_followers"
+"""The consumers' positions. No trigger writes them, so they are in an ordinary table."""
 LOCK = "follower "
-"""The prefix of a follower's lock."""
+"""The prefix of a consumer's lock."""
 
 NEWEST = f"(SELECT ifnull(max(id), 0) FROM {CHANGES})"
 EXISTS = f"SELECT 1 FROM pragma_table_info('{WATCHED}') LIMIT 1"
-TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*'"
-_DEFINITION = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND rootpage AND name = ? COLLATE NOCASE"
+_PROTOCOL = "SELECT ifnull(max(version), 1) FROM _raftsqlite_protocol"
+_TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*'"
+_TRIGGERS_OF = f"SELECT name, sql FROM {_TRIGGERS} AND tbl_name = ? COLLATE NOCASE"
+_DEFINITION = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND rootpage AND name = ?1 COLLATE NOCASE"
+_COLUMNS = "SELECT name FROM pragma_table_info(?1)"
+_FOREIGN_KEYS = f"""{_COLUMNS} WHERE name GLOB '*_id' OR name IN (SELECT "from" FROM pragma_foreign_key_list(?1))"""
 
 
-def add(editor: Any, table: str, key: Sequence[str]) -> None:
-    """Watch a table whose model has its primary key in the columns ``key``. Raises NotSupportedError."""
-    with editor.connection.wrap_database_errors, Gateway.behind(editor.connection).reading() as reader:
-        if read_protocol(reader) < CHANGE_FEED_SINCE:
-            raise NotSupportedError(
-                f"Watch needs protocol version {CHANGE_FEED_SINCE}. Start all members with this release, and run "
-                "migrate again when `manage.py raft status` shows that version."
-            )
+class Watched:
+    """A base of the watched models in a migration's state. Unlike an option, makemigrations does not compare it."""
+
+
+def table_of(model: Any) -> str:
+    """Return the unquoted name of a model's table."""
+    return strip_quotes(model._meta.db_table)
+
+
+def fits(editor: Any, model: Any) -> bool:
+    """Return whether the model's table exists, and has the model's primary key."""
+    key = [folded(quoted(field.column)) for field in model._meta.pk_fields]
+    return [*map(folded, _key_of(editor, table_of(model)))] == key
+
+
+def add_watch(editor: Any, model: Any) -> None:
+    """Watch a model's table. Raises NotSupportedError."""
+    if editor.look_up(_PROTOCOL)[0][0] < CHANGE_FEED_SINCE:
+        raise NotSupportedError(
+            f"Watch needs protocol version {CHANGE_FEED_SINCE}. Start all members with this release, and run "
+            "migrate again when `manage.py raft status` shows that version."
+        )
+    table, key = table_of(model), ", ".join(field.column for field in model._meta.pk_fields)
     with editor.one_transaction():
-        if [*map(str.lower, _key_of(editor, table))] != [quoted(column).lower() for column in key]:
-            raise NotSupportedError(
-                f"{table} cannot be watched: it is no table with the primary key {', '.join(key)}."
-            )
+        if not fits(editor, model):
+            raise NotSupportedError(f"{table} cannot be watched: it is no table with the primary key {key}.")
         for name, columns in (
             (CHANGES, "id INTEGER PRIMARY KEY, tbl_name TEXT, pk, operation TEXT"),
             (WATCHED, "name TEXT PRIMARY KEY COLLATE NOCASE, definition TEXT, since INTEGER"),
-            (FOLLOWERS, "name TEXT PRIMARY KEY, tables TEXT, lineage TEXT, id INTEGER"),
+            (POSITIONS, "name TEXT PRIMARY KEY, tables TEXT, lineage TEXT, id INTEGER"),
         ):
             editor.look_up(f"CREATE TABLE IF NOT EXISTS {name} ({columns}) WITHOUT ROWID")
         editor.look_up(
@@ -65,6 +81,18 @@ def add(editor: Any, table: str, key: Sequence[str]) -> None:
         )
         editor.look_up(f"INSERT OR IGNORE INTO {WATCHED} VALUES (?, '', 0)", table)
         update_watches(editor)
+
+
+def require(editor: Any, model: Any) -> str:
+    """Bring a watch up to date, and return its name. An automatic many-to-many table needs only its owner's."""
+    look_up, table, owner = editor.look_up, folded(table_of(model)), model._meta.auto_created or model
+    if not (look_up(EXISTS) and look_up(f"SELECT 1 FROM {WATCHED} WHERE name IN (?, ?)", table, table_of(owner))):
+        advice = f'Add Watch("{owner._meta.label}") to a new migration, and run migrate.'
+        raise ProgrammingError(f"follow(): the table {table_of(owner)} is not watched. {advice}")
+    is_known = look_up(f"SELECT 1 FROM {WATCHED} WHERE name = ?1 AND definition = ({_DEFINITION})", table)
+    if not (is_known and fits(editor, model) and dict(look_up(_TRIGGERS_OF, table)) == _triggers(editor, table)):
+        add_watch(editor, model)
+    return table
 
 
 def remove(editor: Any, table: str) -> None:
@@ -76,7 +104,7 @@ def remove(editor: Any, table: str) -> None:
 
 
 def update_watches(editor: Any, *, final: bool = False) -> None:
-    """Give each watched table the triggers for its present name and key, and let its followers reload if it changed.
+    """Give each watched table the triggers for its name and columns, and let its consumers reload if it changed.
 
     A table that is gone may return within the migration, so it stays on the list until the ``final`` call.
     """
@@ -85,20 +113,21 @@ def update_watches(editor: Any, *, final: bool = False) -> None:
         return
     with editor.one_transaction():
         known, stale = dict(look_up(f"SELECT lower(name), definition FROM {WATCHED}")), []
-        stored = look_up(f"SELECT lower(tbl_name), sql FROM {TRIGGERS}")  # these move with a renamed table
-        for table in sorted({*known, *dict(stored)}):
+        moved = look_up(f"SELECT lower(tbl_name), 1 FROM {_TRIGGERS}")  # triggers move with a renamed table
+        for table in sorted({*known, *dict(moved)}):
             if found := look_up(_DEFINITION, table):
-                wanted = _triggers(table, _key_of(editor, table))
-                if known.get(table) != found[0][0] or {sql for name, sql in stored if name == table} != {*wanted}:
+                stored, wanted = dict(look_up(_TRIGGERS_OF, table)), _triggers(editor, table)
+                if (reloads := known.get(table) != found[0][0] or stored.keys() != wanted.keys()) or stored != wanted:
                     _drop_triggers(editor, table)
-                    stale.append((table, found[0][0], wanted))
+                    stale.append((table, found[0][0], wanted, reloads))
             elif final:
                 remove(editor, table)
-        for table, definition, wanted in stale:
-            for sql in wanted:
+        for table, definition, wanted, reloads in stale:
+            for sql in wanted.values():
                 look_up(sql)
-            look_up(f"INSERT INTO {CHANGES} VALUES ({NEWEST} + 1, ?, NULL, 'reload')", table)
-            look_up(f"REPLACE INTO {WATCHED} VALUES (?, ?, {NEWEST})", table, definition)
+            if reloads:
+                look_up(f"INSERT INTO {CHANGES} VALUES ({NEWEST} + 1, ?, NULL, 'reload')", table)
+                look_up(f"REPLACE INTO {WATCHED} VALUES (?, ?, {NEWEST})", table, definition)
 
 
 def keeping_watches(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) -> Any:
@@ -106,6 +135,8 @@ def keeping_watches(editor: Any, execute: Callable[..., Any], sql: str, *others:
     if editor._rebuild is not None or traits(sql).verb != "ALTER" or not editor.look_up(EXISTS):
         return execute(sql, *others)
     with editor.one_transaction():
+        for table in names(sql) if has_keyword(sql, "DROP") else ():  # SQLite keeps a column that a trigger names
+            _drop_triggers(editor, table)
         result = execute(sql, *others)
         update_watches(editor)
     return result
@@ -122,49 +153,65 @@ class KeepingWatches(Participant):
 
 def _key_of(editor: Any, table: str) -> list[str]:
     """Return the quoted columns of the primary key. A table has none while a migration replaces its key."""
-    found = editor.look_up("SELECT name FROM pragma_table_info(?) WHERE pk ORDER BY pk", table)
+    found = editor.look_up(f"{_COLUMNS} WHERE pk ORDER BY pk", table)
     return [quoted(name) for (name,) in found] or ["_rowid_"]
 
 
 def _drop_triggers(editor: Any, table: str) -> None:
-    for (name,) in editor.look_up(f"SELECT name FROM {TRIGGERS} AND tbl_name = ? COLLATE NOCASE", table):
+    for name, _ in editor.look_up(_TRIGGERS_OF, table):
         editor.look_up(f"DROP TRIGGER {quoted(name)}")
 
 
-def _triggers(table: str, key: Sequence[str]) -> list[str]:
-    """Return the statements that create a table's triggers. A change of the key is a delete and an insert."""
+def _triggers(editor: Any, table: str) -> dict[str, str]:
+    """Return a table's triggers by their names. A change of the key is a delete and an insert.
 
-    def append(row: str, operation: str) -> str:
-        values = [f"{row}.{column}" for column in key]
-        parts = ", ".join(f"iif(typeof({each}) = 'blob', json_array(hex({each})), {each})" for each in values)
-        pk = values[0] if len(key) == 1 else f"json_array({parts})"
-        change = f"{NEWEST} + 1, {apsw.format_sql_value(table)}, {pk}, '{operation}'"
+    The operation is followed by JSON. If the table may be a link, that has the values of each foreign key.
+    """
+
+    def values(columns: Sequence[str], *rows: str) -> str:
+        listed = (f"{row}.{column}" for row in rows for column in columns)
+        parts = ", ".join(f"iif(typeof({each}) = 'blob', json_array(hex({each})), {each})" for each in listed)
+        return f"json_array({parts})"
+
+    def append(operation: str, *rows: str) -> str:
+        pk = f"{rows[-1]}.{key[0]}" if len(key) == 1 else values(key, rows[-1])
+        pairs = (f"{apsw.format_sql_value(folded(end))}, {values([quoted(end)], *rows)}" for (end,) in ends)
+        more = f" || json_object({', '.join(pairs) * (len(ends) > 1)})" * compares
+        change = f"{NEWEST} + 1, {apsw.format_sql_value(table)}, {pk}, '{operation}'{more}"
         return f"INSERT INTO {CHANGES} VALUES ({change});"
 
+    key, ends = _key_of(editor, table), editor.look_up(_FOREIGN_KEYS, table)
+    compares = editor.look_up(_PROTOCOL)[0][0] >= COMPARING_WATCHES_SINCE
+    old, new = ([f"{row}.{quoted(name)}" for (name,) in editor.look_up(_COLUMNS, table)] for row in ("old", "new"))
+    differs = " OR ".join(  # of whole rows, since a long OR would be too deep; only their types tell 1 from 1.0
+        f"({', '.join(map(form.format, old))}) IS NOT ({', '.join(map(form.format, new))})"
+        for form in ("{} COLLATE BINARY", "typeof({})")
+    )
     rekeyed = " OR ".join(f"old.{column} IS NOT new.{column} COLLATE BINARY" for column in key)
-    on, names = f"ON {quoted(table)}", ", ".join([*key, "rowid", "_rowid_", "oid"])
+    updated = f"NOT ({rekeyed})" + f" AND ({differs})" * compares
+    on, aliases = f"ON {quoted(table)}", ", ".join([*key, "rowid", "_rowid_", "oid"])
     kinds = {
-        "insert": (f"INSERT {on}", append("new", "insert")),
-        "update": (f"UPDATE {on} WHEN NOT ({rekeyed})", append("new", "update")),
-        "rekey": (f"UPDATE OF {names} {on} WHEN {rekeyed}", append("old", "delete") + append("new", "insert")),
-        "delete": (f"DELETE {on}", append("old", "delete")),
+        "insert": (f"INSERT {on}", append("insert", "new")),
+        "update": (f"UPDATE {on} WHEN {updated}", append("update", "old", "new")),
+        "rekey": (f"UPDATE OF {aliases} {on} WHEN {rekeyed}", append("delete", "old") + append("insert", "new")),
+        "delete": (f"DELETE {on}", append("delete", "old")),
     }
-    return [
-        f"CREATE TRIGGER {quoted(f'{CHANGES}_on_{kind}_{table}')} AFTER {event} BEGIN {body} END"
+    return {
+        (name := f"{CHANGES}_on_{kind}_{table}"): f"CREATE TRIGGER {quoted(name)} AFTER {event} BEGIN {body} END"
         for kind, (event, body) in kinds.items()
-    ]
+    }
 
 
-def split_key(stored: str) -> list[Any]:
-    """Return the values in a stored key of several columns. JSON has no bytes, so those are in a list, as hex."""
-    return [bytes.fromhex(each[0]) if isinstance(each, list) else each for each in json.loads(stored)]
+def from_json(values: list[Any]) -> list[Any]:
+    """Return the values that a trigger has written as JSON. That has no bytes, so those are in a list, as hex."""
+    return [bytes.fromhex(each[0]) if isinstance(each, list) else each for each in values]
 
 
-def read_followers(alias: str, status: NodeStatus) -> dict[str, dict[str, Any]]:
-    """Return whether each follower is "running", and its "lag" in changes, or nothing if the node cannot be read."""
+def read_consumers(alias: str, status: NodeStatus) -> dict[str, dict[str, Any]]:
+    """Return whether each consumer is "running", and its "lag" in changes, or nothing if the node cannot be read."""
     held = {lock["name"] for lock in status.get("locks", ()) if lock["holder"]}
     try:
-        rows = gateway(alias).rows(f"SELECT name, {NEWEST} - id FROM {FOLLOWERS}") if status.get("ready") else []
+        rows = gateway(alias).rows(f"SELECT name, {NEWEST} - id FROM {POSITIONS}") if status.get("ready") else []
     except Error:  # nothing is watched, or the status names the node's trouble
         return {}
     return {name: {"lag": lag, "running": LOCK + name in held} for name, lag in rows}

@@ -1,4 +1,4 @@
-"""A follower keeps a copy of the stock. Orders change it by ``update()``, for which Django sends no signal."""
+"""A consumer keeps a copy of the stock. Orders change it by ``update()``, for which Django sends no signal."""
 
 import time
 
@@ -36,5 +36,5 @@ def _copy(batch) -> None:
 
 
 def low_stock(_request: HttpRequest) -> dict:
-    """Context processor: ``low_stock``, the follower's copy."""
+    """Context processor: ``low_stock``, the consumer's copy."""
     return {"low_stock": lambda: cache.get("stock")}

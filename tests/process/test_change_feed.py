@@ -1,4 +1,4 @@
-"""A dictionary that a follower feeds equals the table, whatever happens to three nodes and their followers."""
+"""A dictionary that a consumer feeds equals the table, whatever happens to three nodes and their consumers."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from django_raftsqlite.common.encryption import new_key
+from tests.fixtures.make import FOLLOW
 from tests.support import setups
 from tests.support.ports import free_ports
+from tests.support.projects import command
 from tests.support.seeds import choose_seed
 
 from .backed_up_site import ALONE, Site, directory
 from .running import until
 
-FOLLOWER = """
+CONSUMER = """
 import os, signal, sqlite3, threading
 from django_raftsqlite import reads
 from django_raftsqlite.changes import follow
@@ -71,7 +74,7 @@ def write(seed):
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("setup", ["postgresql", pytest.param("sqlite", marks=pytest.mark.soak)])
-def test_a_dictionary_that_a_follower_feeds_equals_the_table(tmp_path, setup):
+def test_a_dictionary_that_a_consumer_feeds_equals_the_table(tmp_path, setup):
     peers, path = [f"127.0.0.1:{port}" for port in free_ports(3)], tmp_path / "dictionary"
     seeds = iter(range(seed := choose_seed(), seed + 1000))
 
@@ -86,7 +89,7 @@ def test_a_dictionary_that_a_follower_feeds_equals_the_table(tmp_path, setup):
         )
 
     def write_and_compare(during=lambda: None):
-        """Return whether the follower has reloaded meanwhile."""
+        """Return whether the consumer has reloaded meanwhile."""
         writing = [pool.submit(node, f"write({next(seeds)})") for node in nodes.values()]
         during()
         for each in writing:
@@ -104,13 +107,13 @@ def test_a_dictionary_that_a_follower_feeds_equals_the_table(tmp_path, setup):
         copy = stack.enter_context(closing(sqlite3.connect(path, timeout=60, isolation_level=None)))
         copy.executescript("CREATE TABLE dictionary (key PRIMARY KEY, row); CREATE TABLE reloads (one)")
         nodes = {peer: start(peer, host=True) for peer in peers}
-        followers = [start(peer, host=False) for peer in peers]
+        consumers = [start(peer, host=False) for peer in peers]
         for node in nodes.values():
             node(WRITER, "node_status()")
         first = nodes[peers[0]]
         first("migrate()", "apply(Watch('Customer'))")
-        for follower in followers:
-            follower(FOLLOWER, f"threading.Thread(target=feed, args=['{path}']).start()")
+        for consumer in consumers:
+            consumer(CONSUMER, f"threading.Thread(target=feed, args=['{path}']).start()")
         assert write_and_compare()
         first.raft("backup")
         first("call_command('migrate', run_syncdb=True, verbosity=0, database='plain')")
@@ -131,3 +134,43 @@ def test_a_dictionary_that_a_follower_feeds_equals_the_table(tmp_path, setup):
         leader = nodes.pop(first("node_status()['leader']"))
         assert not write_and_compare(leader._process.kill)
         next(iter(nodes.values()))("assert not node_status()['differs']", "None")
+
+
+def test_the_manuals_commands_work_on_a_site_with_a_key_a_watch_and_several_backups(tmp_path):
+    def as_printed(page, word):
+        return site.raft(" ".join(command(page, word)[1:]))
+
+    def triggers(name):
+        with closing(sqlite3.connect(tmp_path / name)) as plain:
+            assert plain.execute("SELECT name FROM store_customer").fetchall() == [("Anna",)]
+            return plain.execute("SELECT name FROM sqlite_master WHERE type = 'trigger'").fetchall()
+
+    def goes_on():
+        assert site(*FOLLOW) == [[True, []]]
+        assert site("pk = Customer.objects.create(name='Bert').pk", *FOLLOW) == [[False, [site("pk")]]]
+        site("Customer.objects.filter(pk=pk).delete()")
+
+    (tmp_path / "key").write_text(new_key())
+    settings = (
+        f"{ALONE}OPTIONS['archive']['key'] = '{tmp_path}/key'\n"
+        f"DATABASES['other'] = {{'ENGINE': 'django.db.backends.sqlite3', 'NAME': '{tmp_path}/other'}}"
+    )
+    with Site(tmp_path / "site", directory(tmp_path / "kept"), settings) as site:
+        site(WRITER, "import os", f"os.chdir('{tmp_path}')", "migrate()", "apply(Watch('Customer'))")
+        site("Customer.objects.create(name='Anna')", *FOLLOW)
+        site.raft("backup"), site.raft("backup")
+        assert 'The consumer "search" of default is 0 changes behind' in site.raft("status")
+        assert "was reset" in as_printed("changes.md", "reset")
+        goes_on()
+
+        site("call_command('migrate', run_syncdb=True, verbosity=0, database='other')")
+        assert "raftsqlite_" not in site.raft("copy --from default --to other --yes")
+        assert triggers("other") == []
+        site.raft("copy --from other --to default --yes")
+        goes_on()
+
+        assert "raft restore --into" in as_printed("moving.md", "backup")
+        as_printed("moving.md", "--into")
+        assert triggers("plain.sqlite3") == []
+        site.raft("load plain.sqlite3 --yes")
+        goes_on()

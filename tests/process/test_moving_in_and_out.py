@@ -36,5 +36,6 @@ def test_a_site_moves_in_and_takes_both_ways_out_as_the_manual_prints_them(tmp_p
         site.use("switched_off", ours, "DATABASES['default']['OPTIONS'] = {}")
         site.manage(*command("moving.md", "compatibility"))
         site.manage(*command("moving.md", "backup"))
+        site.manage(*command("moving.md", "--into"))
         site.use("plain", ours, block("moving.md", "plain.sqlite3"), "INSTALLED_APPS.remove('django_raftsqlite')")
         assert site.shell(LOOK + NEXT) == expected

@@ -217,10 +217,15 @@ def test_a_rebuilt_site_keeps_its_source_its_drills_and_the_history_of_its_uploa
         assert site("photos()") == {"Anna": "of Anna"}
 
 
-def test_a_follower_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[str, str], Path]) -> None:
+def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[str, str], Path]) -> None:
     folder = unpack("format10", "watched")
     with encrypted_site(folder) as site:
+        site(f"while node_status()['protocol']['used'] < {NEWEST}: time.sleep(0.02)", "None")
         assert site(*FOLLOW) == [[False, [2, 3]]]
+        site("Customer.objects.update(name='Anna')")
+        assert site(*FOLLOW) == [[False, [2, 3]]], "Anna's own row has not changed"
+        site("for pk, name in (2, 'Bert'), (3, 'Cy'): Customer.objects.filter(pk=pk).update(name=name)", "None")
+        site("while node_status()['archive']['behind'] != 0: time.sleep(0.02)", "None")
     shutil.rmtree(folder / "site")
     with encrypted_site(folder) as site:
         site.raft("restore")

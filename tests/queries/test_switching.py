@@ -180,7 +180,8 @@ def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site, monk
     assert "club_visit: drop the index one_visit" in site.manage(*command("moving.md", "compatibility"))
     assert "raftsqlite.W050" not in site.messages()
     monkeypatch.chdir(site.folder)
-    assert "Plain SQLite" not in site.manage(*command("moving.md", "plain.sqlite3"))
+    for step in "backup", "--into":
+        assert "Plain SQLite" not in site.manage(*command("moving.md", step))
     databases: dict[str, Any] = {}
     exec(block("moving.md", "plain.sqlite3"), {"DATABASES": databases, "BASE_DIR": str(site.folder)})
     with closing(ConnectionHandler(databases)["default"]) as plain, as_default(plain):

@@ -37,6 +37,7 @@ NAMES = (
     "http",
     "locks",
     "unlock",
+    "consumer",
     "only",
     "once",
     "worker",

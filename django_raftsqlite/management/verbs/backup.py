@@ -11,6 +11,7 @@ from ...backups.taking import take_backup
 from ...consistency import reads
 from ...postgresql.marker import look_up
 from ...postgresql.plain_sqlite import SCHEMA, try_schema
+from ...sqlite.service_tables import CHANGES
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup import drills, nightly
 from ..backup.backups import (
@@ -96,7 +97,10 @@ def _try_on_plain_sqlite(context: Context) -> None:
     """Tell those who want the file for plain SQLite what would not work there."""
     try:
         with reads("local"):
-            lines = list(try_schema(look_up(connections[context.alias], SCHEMA)).lines())
+            schema = look_up(connections[context.alias], SCHEMA)
+        lines = list(try_schema(schema).lines())
+        if any(name.startswith(f"{CHANGES}_on_") for _, name, _ in schema):
+            lines.append("It has the change feed's triggers. To move out, use raft restore --into, or Unwatch first.")
     except Error as error:
         lines = [f"The backup is complete, but was not tried on plain SQLite: {error}"]
     for line in lines:

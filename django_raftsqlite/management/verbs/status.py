@@ -13,7 +13,7 @@ from django.core.management.base import CommandError
 
 from ...common.clock import monotonic
 from ...configuration.following import with_followers
-from ...migrating.watches import read_followers
+from ...migrating.watches import read_consumers
 from ...node.status_types import NodeStatus
 from ...status import Demands, Obstacle, aliases, awaits_founders, has_leader, obstacles
 from ...verdict import judge
@@ -76,7 +76,7 @@ def _show(context: Context) -> bool:
     followers = {alias: groups[alias] for alias in machine[1:] if alias in groups}
     if as_json:
         told = {alias: {"error": each} if isinstance(each, str) else each for alias, each in followers.items()}
-        more = {"followers": told, "change_followers": read_followers(context.alias, own)}
+        more = {"followers": told, "change_followers": read_consumers(context.alias, own)}
         context.write(json.dumps({**own, **{key: each for key, each in more.items() if each}}, indent=2))
     else:
         context.write(_text(context, groups, machine))
@@ -98,10 +98,10 @@ def _text(context: Context, groups: Mapping[str, NodeStatus | str], machine: Seq
     brief = {} if asked else {alias: each for alias, each in running.items() if alias not in detailed}
     overview = [render_overview(brief, time.time())] if brief else []
     lags = [
-        f'The follower "{name}" of {alias} is {each["lag"]:,} changes behind'
+        f'The consumer "{name}" of {alias} is {each["lag"]:,} changes behind'
         + ("." if each["running"] else ", and does not run.")
         for alias, status in running.items()
-        for name, each in read_followers(alias, status).items()
+        for name, each in read_consumers(alias, status).items()
     ]
     overview += ["\n".join(lags)] if lags else []
     return "\n\n".join([render_verdict(verdict), *overview, *(render(alias, running[alias]) for alias in detailed)])

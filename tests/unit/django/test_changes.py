@@ -1,4 +1,4 @@
-"""A follower gets every committed change of a watched table, or is told to reload."""
+"""A consumer gets every committed change of a watched table, or is told to reload."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from contextlib import closing
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import partial
+from types import SimpleNamespace
 from uuid import UUID
 
 import apsw
 import pytest
-from django.core.management import call_command
-from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, transaction
+from django.core.management import CommandError, call_command
+from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, router, transaction
+from django.db.migrations.autodetector import MigrationAutodetector
 from django.db.migrations.state import ProjectState
 from django.db.migrations.writer import OperationWriter
 from django.db.transaction import TransactionManagementError
@@ -27,7 +29,7 @@ from django_raftsqlite.metrics import exposition
 from django_raftsqlite.migrating import watches
 from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.replay.inserts import Inserts
-from tests.support.projects import block
+from tests.support.projects import block, command
 from tests.support.seeds import choose_seed
 
 from . import test_random_migrations as generated
@@ -80,11 +82,11 @@ def test_the_manual_is_right(monkeypatch):
     with connection.schema_editor() as editor:
         names["operations"][0].database_forwards("shop", editor, None, Product._meta)
     ink, pen = (Product.objects.create(sku=name, name=name, price=1) for name in ("ink", "pen"))
-    exec(block("changes.md", "batch"), names)
+    exec(block("changes.md", "for batch"), names)
     assert names["index"] == {ink.pk: "ink", pen.pk: "pen"}
     pen.delete()
     Product.objects.update(name="blue")
-    exec(block("changes.md", "batch"), names)
+    exec(block("changes.md", "for batch"), names)
     assert names["index"] == {ink.pk: "blue"}
 
 
@@ -107,8 +109,6 @@ def test_every_committed_write_is_reported_in_order(row, monkeypatch):
 def test_a_cascade_of_the_database_is_reported(state):
     table = "CREATE TABLE place_raw (id INTEGER PRIMARY KEY, of REFERENCES place_row ON DELETE CASCADE)"
     model = migrations.CreateModel("Raw", [("id", models.AutoField(primary_key=True))], {"managed": False})
-    with pytest.raises(NotSupportedError, match="place_raw cannot be watched"):
-        migrate(state, model, Watch("Raw"))
     raw = migrate(state, model, migrations.RunSQL(table), Watch("place.Raw")).apps.get_model("place.Raw")
     sql("INSERT INTO place_raw VALUES (5, 1)")
     news(raw)
@@ -175,7 +175,7 @@ def test_a_key_equals_the_objects_pk(parts):
     assert news(model) == [("insert", pk)]
 
 
-def test_one_follower_of_a_name_runs_and_an_unfinished_batch_comes_again(row, elsewhere):
+def test_one_consumer_of_a_name_runs_and_an_unfinished_batch_comes_again(row, elsewhere):
     row.objects.filter(pk=1).delete()
     with closing(follow("test", row)) as first:
         assert next(first).changes == [("place_row", 1, "delete")]
@@ -184,7 +184,7 @@ def test_one_follower_of_a_name_runs_and_an_unfinished_batch_comes_again(row, el
     assert news(row) == [("delete", 1)]
 
 
-def test_a_follower_that_has_lost_its_lock_stores_no_position(row):
+def test_a_consumer_that_has_lost_its_lock_stores_no_position(row):
     row.objects.filter(pk=1).delete()
     with closing(follow("test", row, timeout=0)) as batches:
         first = next(batches)
@@ -212,6 +212,10 @@ DROP TABLE place_old;
 MIGRATIONS = {
     "in place": [migrations.AddField("row", "new", models.IntegerField(db_default=5))],
     "rebuild": [migrations.AlterField("row", "name", models.IntegerField(null=True, unique=True))],
+    "dropped column": [migrations.RemoveField("row", "name")],
+    "dropped by hand": [
+        migrations.RunSQL("alter table PLACE_ROW drop name", state_operations=[migrations.RemoveField("row", "name")])
+    ],
     "renamed key": [migrations.RenameField("row", "id", "number")],
     "renamed and rebuilt": [
         migrations.AlterModelTable("row", "place_new"),
@@ -230,7 +234,7 @@ MIGRATIONS = {
 @BOTH
 @pytest.mark.parametrize("atomic", [True, False])
 @pytest.mark.parametrize("kind", MIGRATIONS)
-def test_a_watch_survives_a_migration_and_its_follower_reloads(state, kind, atomic):
+def test_a_watch_survives_a_migration_and_its_consumer_reloads(state, kind, atomic):
     sql("UPDATE place_row SET name = id")
     row = migrate(state, *MIGRATIONS[kind], atomic=atomic).apps.get_model("place.Row")
     assert news(row) == ["missed"]
@@ -256,7 +260,9 @@ def test_no_random_migration_changes_a_row_unnoticed():
         row, now = state.apps.get_model("random.Row"), sql("SELECT * FROM random_row")
         assert news(row) or now == before, operations
         sql("UPDATE random_row SET id = id")
-        assert news(row) == [("update", 1)], operations
+        sql("UPDATE random_row SET id = 2")
+        sql("UPDATE random_row SET id = 1")
+        assert news(row) == [("delete", 1), ("insert", 2), ("delete", 2), ("insert", 1)], operations
         before, operations = now, [make.operation(state)]
 
 
@@ -266,16 +272,22 @@ def test_other_migrations_cause_no_reload(state, row):
     assert news(row) == [("delete", 1)]
 
 
-def test_a_table_without_its_triggers_is_not_followed_silently(state, row):
-    for end in (
-        lambda: sql("DROP TRIGGER raftsqlite_changes_on_insert_place_row"),
-        lambda: migrate(state, Unwatch("Row")),
-    ):
-        end()
-        with pytest.raises(ProgrammingError, match=r'Add Watch\("place.Row"\)'):
-            news(row)
-        migrate(state, Watch("Row"))
-        assert news(row) == ["missed"]
+@pytest.mark.parametrize(
+    "statement", ["DROP TRIGGER raftsqlite_changes_on_update_place_row", "ALTER TABLE place_row ADD COLUMN more"]
+)
+def test_a_consumer_repairs_its_watch_after_raw_sql_and_reloads(row, statement):
+    sql(statement)
+    assert news(row) == ["missed"]
+    sql(f"UPDATE place_row SET {'more' if 'more' in statement else 'name'} = 'b' WHERE id = 1")
+    assert news(row) == [("update", 1)]
+
+
+def test_an_unwatched_table_is_not_followed_silently(state, row):
+    migrate(state, Unwatch("Row"))
+    with pytest.raises(ProgrammingError, match=r'Add Watch\("place.Row"\)'):
+        news(row)
+    migrate(state, Watch("Row"))
+    assert news(row) == ["missed"]
 
 
 def test_a_child_needs_the_watch_of_its_parent(state):
@@ -306,6 +318,229 @@ def test_the_status_and_the_metrics_show_the_lag(row):
     text, data = io.StringIO(), io.StringIO()
     call_command("raft", "status", stdout=text)
     call_command("raft", "status", "--format=json", stdout=data)
-    assert 'The follower "test" of default is 2 changes behind, and does not run.' in text.getvalue()
+    assert 'The consumer "test" of default is 2 changes behind, and does not run.' in text.getvalue()
     assert json.loads(data.getvalue())["change_followers"] == {"test": {"lag": 2, "running": False}}
     assert b'raftsqlite_change_follower_lag{alias="default",follower="test"} 2.0' in exposition()[0]
+
+
+def batches(*followed):
+    return [each for batch in follow("test", *followed, timeout=0) for each in batch.changes or ["missed"]]
+
+
+def create(name, *fields, **more):
+    has_key = any(field.primary_key for _, field in fields)
+    return migrations.CreateModel(
+        name, [*[("id", models.AutoField(primary_key=True))] * (not has_key), *fields], **more
+    )
+
+
+def parent_link(to, **options):
+    return f"{to.lower()}_ptr", models.OneToOneField(f"place.{to}", models.CASCADE, parent_link=True, **options)
+
+
+def test_a_change_of_a_parent_has_the_key_of_the_child(state, row, monkeypatch):
+    monkeypatch.setattr(changes, "BATCH_CHANGES", 5)
+    state = migrate(
+        state,
+        create("Coded", parent_link("Row"), ("code", models.UUIDField(primary_key=True)), bases=("place.row",)),
+        create("Second", ("number", models.AutoField(primary_key=True)), ("size", models.IntegerField(default=0))),
+        create(
+            "Both",
+            parent_link("Coded", primary_key=True),
+            parent_link("Second"),
+            bases=("place.coded", "place.second"),
+        ),
+        migrations.CreateModel("Proxy", [], {"proxy": True}, bases=("place.both",)),
+        *map(Watch, ["Coded", "Second", "Proxy"]),
+    )
+    proxy, second = map(state.apps.get_model, ["place.Proxy", "place.Second"])
+    key = proxy.objects.create(code=UUID(int=5), owner_id=1).pk
+    batches(proxy)
+    sql("UPDATE place_row SET name = 'new'")  # the first two rows have no child
+    second.objects.update(size=1)
+    assert batches(proxy) == [("place_both", key, "update")] * 2
+    proxy.objects.all().delete()
+    assert batches(proxy) == [("place_both", key, "delete"), ("place_coded", key, "delete")]
+
+
+def test_a_model_with_another_key_than_its_table_is_refused(state):
+    other = create("Alias", ("name", models.TextField(primary_key=True)), options={"db_table": "place_row"})
+    state = migrate(state, migrations.SeparateDatabaseAndState(state_operations=[other]))
+    with pytest.raises(NotSupportedError, match="no table with the primary key name"):
+        news(state.apps.get_model("place.Alias"))
+
+
+def test_models_of_two_databases_are_refused(row, monkeypatch):
+    elsewhere = SimpleNamespace(db_for_write=lambda model, **_: "other" if model is Product else None)
+    monkeypatch.setattr(router, "routers", [elsewhere])
+    with pytest.raises(ProgrammingError, match=r"'place.Row': 'default', 'shop.Product': 'other'"):
+        follow("test", row, Product)
+
+
+@BOTH
+@pytest.mark.parametrize(
+    ("kind", "stored"),
+    [
+        (models.UUIDField, "'id'"),
+        (models.DateField, "'id'"),
+        (models.BigIntegerField, "'id'"),
+        (models.TextField, "CAST(x'ff' AS TEXT)"),
+    ],
+)
+def test_a_key_that_cannot_be_read_leads_to_one_reload(kind, stored, caplog):
+    model = migrate(ProjectState(), create("K", ("k", kind(primary_key=True))), Watch("K")).apps.get_model("place.K")
+    news(model)
+    sql(f"INSERT INTO place_k VALUES ({stored})")
+    assert (news(model), news(model)) == (["missed"], [])
+    assert 'a key of ["place_k"] cannot be read' in caplog.text
+
+
+@BOTH
+def test_only_an_update_that_changes_a_stored_value_is_a_change(state):
+    columns = {
+        "plain": "",
+        "folded": "TEXT COLLATE NOCASE",
+        "trimmed": "TEXT COLLATE RTRIM",
+        "real": "REAL",
+        "n": "INT",
+    }
+    row = migrate(
+        state, *(migrations.RunSQL(f"ALTER TABLE place_row ADD {name} {kind}") for name, kind in columns.items())
+    ).apps.get_model("place.Row")
+    news(row)
+    for column in columns:
+        for value in "NULL", "1", "1.0", "'1'", "x'31'", "'a'", "'A'", "'A '", "'A '", "NULL":
+            before = repr(sql("SELECT * FROM place_row"))
+            sql(f"UPDATE place_row SET {column} = {value} WHERE id = 1")
+            changed = repr(sql("SELECT * FROM place_row")) != before
+            assert news(row) == [("update", 1)] * changed, (column, value)
+
+
+def test_a_table_of_many_columns_can_be_watched():
+    fields = [(f"f{n}", models.IntegerField(null=True)) for n in range(1100)]
+    wide = migrate(ProjectState(), create("Wide", *fields), Watch("Wide")).apps.get_model("place.Wide")
+    sql("INSERT INTO place_wide (id) VALUES (1)")
+    news(wide)
+    wide.objects.update(f1099=1), wide.objects.update(f1099=1)
+    assert news(wide) == [("update", 1)]
+
+
+@BOTH
+@pytest.mark.parametrize("options", [{}, {"db_constraint": False}])
+def test_a_link_of_an_automatic_table_is_an_update_of_its_ends(state, options):
+    tag = create("Tag", ("id", models.UUIDField(primary_key=True)))
+    field = migrations.AddField("row", "tags", models.ManyToManyField("place.Tag", **options))
+    state = migrate(state, tag, field, Watch("Tag"))
+    state.apps.get_model("place.Tag").objects.create(id=(key := UUID(int=5)))
+    for operation in migrations.RunSQL([]), migrations.RenameModel("Tag", "Label"):
+        state = migrate(state, operation)
+        row = state.apps.get_model("place.Row")
+        tags, links = row.objects.get(pk=2).tags, row.tags.through
+        manual = {"Product": row, "follow": lambda _, *followed: batches(*followed)}
+        assert eval(block("changes.md", "through"), manual) == ["missed"]
+        tags.add(key), tags.clear()
+        assert eval(block("changes.md", "through"), manual) == [("place_row", 2, "update")]
+        tags.add(key), batches(tags.model, links), tags.remove(key)
+        assert batches(tags.model, links) == [(tags.model._meta.db_table, key, "update")]
+    migrate(state, Unwatch("Row"))
+    assert sql("SELECT name FROM raftsqlite_changes_tables") == [("place_label",)]
+
+
+@pytest.fixture
+def linked(state):
+    ends = [(name, models.ForeignKey(f"place.{name}", models.CASCADE)) for name in ("row", "owner")]
+    field = migrations.AddField("row", "fans", models.ManyToManyField("place.Owner", through="place.Link"))
+    return migrate(state, create("Link", *ends), field, Watch("Link"))
+
+
+def test_a_link_of_a_through_model_names_its_former_and_its_present_end(linked):
+    row, link = map(linked.apps.get_model, ["place.Row", "place.Link"])
+    batches(row, link)
+    for write, operation, ends in (
+        (lambda: link.objects.create(row_id=1, owner_id=1), "insert", [1]),
+        (lambda: link.objects.update(row_id=2), "update", [1, 2]),
+        (lambda: link.objects.all().delete(), "delete", [2]),
+    ):
+        with transaction.atomic():
+            write()
+        own, *others = batches(row, link)
+        assert (own, sorted(others)) == (("place_link", 1, operation), [("place_row", n, "update") for n in ends])
+
+
+def test_a_watch_is_mended_without_a_reload_once_all_members_are_upgraded(linked, monkeypatch):
+    row, link = map(linked.apps.get_model, ["place.Row", "place.Link"])
+    batches(row, link)
+    with monkeypatch.context() as patch:
+        patch.setattr(watches, "COMPARING_WATCHES_SINCE", 1000)
+        assert batches(row, link) == []
+        link.objects.create(row_id=1, owner_id=1).delete()
+        assert batches(row, link) == [("place_link", 1, "insert"), ("place_link", 1, "delete")]
+        sql("UPDATE place_row SET name = name WHERE id = 1")
+    assert batches(row, link) == [("place_row", 1, "update")]
+    sql("UPDATE place_row SET name = name")
+    assert batches(row, link) == []
+
+
+def reset(name="search"):
+    call_command(*command("changes.md", "reset")[:-1], name, stdout=io.StringIO())
+
+
+def test_a_busy_consumer_obeys_each_reset_even_during_its_reload(row):
+    with closing(follow("search", row, timeout=0)) as running:
+        assert next(running).missed
+        reset()
+        assert next(running).missed
+        row.objects.filter(pk=1).delete()
+        assert next(running).keys == [1]
+        reset()
+        assert [batch.missed for batch in running] == [True]
+    assert news(row) == [("delete", 1)], "other consumers keep their positions"
+    reset()
+    with pytest.raises(CommandError, match=r"'search' has no position in default. Those with one: 'test'"):
+        reset()
+
+
+def test_a_flush_resets_the_consumers(row):
+    call_command("flush", interactive=False, inhibit_post_migrate=True)
+    assert news(row) == ["missed"]
+
+
+REVERSED = {
+    "deleted": [migrations.DeleteModel("Row")],
+    "renamed and deleted": [migrations.RenameModel("Row", "New"), migrations.DeleteModel("New")],
+    "replaced": [migrations.DeleteModel("Row"), create("Row"), Watch("Row")],
+    "watched twice": [Watch("Row")],
+    "unwatched": [Unwatch("Row"), migrations.DeleteModel("Row")],
+    "another, never watched": [Unwatch("Other"), migrations.DeleteModel("Other")],
+    "another, watched": [Watch("Other"), migrations.DeleteModel("Other")],
+}
+
+
+@pytest.mark.parametrize("kind", REVERSED)
+def test_reversed_migrations_leave_the_watches_as_they_were(state, row, kind):
+    states = [state]
+    for operation in REVERSED[kind]:
+        states.append(migrate(states[-1], operation))
+    for operation, before in reversed([*zip(REVERSED[kind], states, strict=False)]):
+        migration = migrations.Migration("test", "place")
+        migration.operations = [operation]
+        with connection.schema_editor() as editor:
+            migration.unapply(before, editor)
+    assert sql("SELECT name FROM raftsqlite_changes_tables") == [("place_row",)]
+    news(row)
+    pk = row.objects.create(owner_id=1).pk
+    assert news(row) == [("insert", pk)]
+
+
+def test_makemigrations_sees_no_watch():
+    plain = begin()
+    watched = migrate(plain, Watch("Row"))
+    assert MigrationAutodetector(watched, plain)._detect_changes() == {}
+
+
+def test_an_unmanaged_model_without_a_table_is_skipped():
+    state = migrate(
+        ProjectState(), create("Raw", options={"managed": False}), Watch("Raw"), Unwatch("Raw"), Watch("Raw")
+    )
+    with pytest.raises(ProgrammingError, match="not watched"):
+        news(state.apps.get_model("place.Raw"))

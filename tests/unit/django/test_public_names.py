@@ -154,6 +154,7 @@ COMMANDS = """
     raft node --database default
     raft locks --format json --database default
     raft unlock reports --yes --database default
+    raft consumer reset search --database default
     raft only beat --lease 10 --database default -- celery beat
     raft once report --every day --attempts 3 --lease 10 --database default -- report.sh
     raft worker --queue mail --backend default --lease 10 --batch --max-tasks 100 --database default

@@ -1,4 +1,4 @@
-"""``manage.py runserver`` of the demo: pages, WebSockets, a worker and a follower, in one process for each node."""
+"""``manage.py runserver`` of the demo: pages, WebSockets, a worker and a consumer, in one process for each node."""
 
 import threading
 import time
