@@ -266,7 +266,7 @@ class _Consumer:
                 if column is target:
                     numbers[read(column, pk)] = number
                 elif "{" in text or column.model._meta.auto_created:  # the triggers of 0.9.0 record no ends
-                    ends = from_json(json.loads(text[text.index("{") :])[folded(column.column)])
+                    ends = from_json(json.loads(text[text.index("{") :])[column.column.lower()])
                     numbers |= {read(column, end): number for end in ends if end is not None}
             present = QuerySet[Any](model, using=self._using).filter(**{f"{target.attname}__in": [*numbers]})
             for value, key in present.order_by().values_list(target.attname, "pk"):

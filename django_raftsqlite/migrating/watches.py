@@ -175,7 +175,7 @@ def _triggers(editor: Any, table: str) -> dict[str, str]:
 
     def append(operation: str, *rows: str) -> str:
         pk = f"{rows[-1]}.{key[0]}" if len(key) == 1 else values(key, rows[-1])
-        pairs = (f"{apsw.format_sql_value(folded(end))}, {values([quoted(end)], *rows)}" for (end,) in ends)
+        pairs = (f"{apsw.format_sql_value(end.lower())}, {values([quoted(end)], *rows)}" for (end,) in ends)
         more = f" || json_object({', '.join(pairs) * (len(ends) > 1)})" * compares
         change = f"{NEWEST} + 1, {apsw.format_sql_value(table)}, {pk}, '{operation}'{more}"
         return f"INSERT INTO {CHANGES} VALUES ({change});"
