@@ -46,7 +46,7 @@ class Sample:
 
     status: NodeStatus
     figures: NodeFigures
-    consumers: dict[str, dict[str, Any]] = field(default_factory=dict)
+    change_followers: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def members(self, read: Callable[[MemberStatus], Any]) -> Values:
         """Return one figure of each member, labelled with the member's address."""
@@ -337,7 +337,7 @@ FIGURES: tuple[Figure, ...] = (
         GaugeMetricFamily,
         "change_follower_lag",
         "Changes of watched tables that a consumer has not passed yet. Beyond 100,000, it has to reload.",
-        lambda seen: [((name,), each["lag"]) for name, each in seen.consumers.items()],
+        lambda seen: [((name,), each["lag"]) for name, each in seen.change_followers.items()],
         ("follower",),
     ),
     # The cache

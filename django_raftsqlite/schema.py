@@ -101,7 +101,7 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             try:
                 if exc_type is None:
                     self._finish()
-                    self._update_derived_indexes()
+                    self.update_derived_indexes()
                     update_watches(self, final=True)
             except BaseException as error:
                 BaseDatabaseSchemaEditor.__exit__(self, type(error), error, error.__traceback__)
@@ -147,11 +147,13 @@ class DatabaseSchemaEditor(SQLiteSchemaEditor):
             self._missing_companions = missing_companions(self)
         super().execute(sql, params)
 
-    def _update_derived_indexes(self) -> None:
+    def update_derived_indexes(self) -> None:
         """Make the inverted indexes and those of the collation follow this editor's changes."""
         if self._missing_companions is not None:
             reconcile(self, creates=getattr(self.connection, "compatibility", None) == "postgresql")
             update_companions(self, self._missing_companions)
+
+    update_inverted_indexes = update_derived_indexes  # a released name
 
     # ---- changes in place
 

@@ -85,7 +85,7 @@ class Connection:
         self.unusable: Exception | None = None  # Set late: a half-built object must close nothing.
         self.run = self._executor.run
         self.run_many = self._executor.run_many
-        self.batchable_statement = self._executor.batchable_statement
+        self.batchable_statement = self.plain_statement = self._executor.batchable_statement  # both were released
         self.write_observers = self._executor.write_observers  # Each is called with the SQL of every write.
         self.schema = self._readers.schema
         self.forget_schema = self._readers.forget_schema

@@ -8,9 +8,11 @@ from __future__ import annotations
 import re
 import shlex
 import tomllib
-from dataclasses import fields
+from dataclasses import fields, replace
+from functools import cache as once
 from importlib import import_module
 from inspect import Parameter, signature
+from operator import attrgetter
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import TypeVar
@@ -18,6 +20,7 @@ from typing import TypeVar
 import pytest
 
 from django_raftsqlite import metrics, urls
+from django_raftsqlite.batches import Result
 from django_raftsqlite.cache import options as cache
 from django_raftsqlite.configuration.environment import environment_variable
 from django_raftsqlite.configuration.given import OPTIONS
@@ -103,6 +106,8 @@ ARGUMENTS = """
     django_raftsqlite.notices.listen: channels after using
     django_raftsqlite.notices.Listener.wait: timeout
     django_raftsqlite.notices.Notice: channel payload place missed
+    django_raftsqlite.changes.Batch: changes missed
+    django_raftsqlite.changes.Change: table key operation
     django_raftsqlite.keys.Entry: value version ttl
     django_raftsqlite.keys.Namespace: name using
     django_raftsqlite.keys.Namespace.get: key default
@@ -126,6 +131,9 @@ ARGUMENTS = """
     django_raftsqlite.cache.lock.Lock.release: self
     django_raftsqlite.cache.lock.Lock.arelease: self
 """
+
+RENAMED = {("Result", "footprint"): "access_set"}
+"""The present names of released parameters, by their callable and their former name."""
 
 SIGNAL_ARGUMENTS = """
     divergence_detected: node member suspect reason index
@@ -314,7 +322,7 @@ def test_a_star_import_brings_no_type_variable(module: str) -> None:
 @pytest.mark.slow
 def test_every_stated_name_is_pinned() -> None:
     """``python -m tests.support.public_names`` pins new names."""
-    assert lines_of() <= set(PINNED.read_text().splitlines())
+    assert stated_today() <= set(PINNED.read_text().splitlines())
 
 
 def undocumented_names() -> set[str]:
@@ -341,30 +349,63 @@ def test_a_class_that_a_release_exported_by_importing_it_keeps_its_members(path:
     assert [member for member in members if not hasattr(found, member)] == []
 
 
+@once
+def stated_today() -> set[str]:
+    return lines_of()
+
+
 def is_kept(line: str) -> bool:
-    """Return whether a pinned name is still stated, and takes the same parameters in the same positions."""
+    """Return whether a pinned name or attribute is still there, and every call that it took still fits."""
     module, path, *parameters = line.split()
     found = import_module(module)
     if path.partition(".")[0] not in found.__all__:
         return isinstance(getattr(found, path, None), TypeVar)
-    for part in path.split("."):
-        found = getattr(found, part)
+    try:
+        found = attrgetter(path)(found)
+    except AttributeError:
+        return line in stated_today()  # only an instance has it
     if not parameters:
         return True
     accepted = [each for each in signature(found).parameters.values() if each.name not in {"self", "cls"}]
-    positional = [each.name for each in accepted if each.kind <= Parameter.POSITIONAL_OR_KEYWORD]
-    count = [*parameters, "*"].index("*")
-    return positional[:count] == parameters[:count] and set(parameters[count + 1 :]) <= {e.name for e in accepted}
+    named = [each for each in accepted if each.kind not in {Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD}]
+    positional = [each.name for each in named if each.kind != Parameter.KEYWORD_ONLY]
+    names, count = [each.rstrip("=") for each in parameters], [*parameters, "*"].index("*")
+    # A renamed parameter keeps its position under the new name, and its old name as a keyword.
+    today = [RENAMED.get((path, name), name) for name in names[:count]]
+    return (
+        positional[:count] == today
+        and set(names) - {"*"} <= {each.name for each in named}
+        and {each.name for each in named if each.default is Parameter.empty} <= set(parameters)
+    )
 
 
-def test_the_names_of_all_releases_are_kept_with_their_parameters() -> None:
+def test_the_names_of_all_releases_are_kept_with_their_parameters_and_attributes() -> None:
     assert [line for line in PINNED.read_text().splitlines() if not is_kept(line)] == []
 
 
-@pytest.mark.parametrize("line", ["locks _held", "locks lock lease name", "locks lock name * gone"])
-def test_a_lost_name_or_parameter_is_noticed(line: str) -> None:
-    assert is_kept("django_raftsqlite.locks lock name")
+@pytest.mark.parametrize(
+    "line",
+    [
+        "locks _held",
+        "locks lock lease name",
+        "locks lock name * gone",
+        "locks lock name=",
+        "locks lock * lease=",
+        "locks Held.gone",
+        "batches Result columns= gone=",
+    ],
+)
+def test_a_lost_name_parameter_default_or_attribute_is_noticed(line: str) -> None:
+    assert is_kept("django_raftsqlite.locks lock name * lease=")
     assert not is_kept(f"django_raftsqlite.{line}")
+
+
+def test_a_results_footprint_is_its_access_set() -> None:
+    for result in Result(footprint="one"), Result(access_set="one"), Result(None, [], -1, None, None, "one"):
+        assert (result.footprint, result.access_set, result) == ("one", "one", Result())
+        assert replace(result, footprint="two").access_set == replace(result, access_set="two").footprint == "two"
+        result.footprint = "three"
+        assert result.access_set == "three"
 
 
 @pytest.mark.parametrize(("path", "names"), listed(ARGUMENTS))
