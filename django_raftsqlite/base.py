@@ -57,6 +57,14 @@ for _declared, _parse in (
     dbapi.register_converter(_declared, text_converter(_parse))
 
 
+@lru_cache
+def _combined(chosen: Any, ours: Any) -> Any:
+    """Return a class in which the methods of ``chosen`` come first, then those of ``ours``, and then Django's."""
+    if issubclass(ours, chosen):
+        return ours
+    return chosen if issubclass(chosen, ours) else type(chosen.__name__, (chosen, ours), {})
+
+
 class DatabaseWrapper(SQLiteDatabaseWrapper):
     """One thread's connection to the node that this machine runs for the alias.
 
@@ -83,6 +91,7 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     behind: str | None = None
     """Why this node could not catch up before `migrate` read the applied migrations, or None if it could."""
 
+    _own_editor = DatabaseSchemaEditor
     _has_begun = False  # whether it was atomic() that last turned autocommit off
     _changes_at_begin = 0
     _configured: tuple[dict[str, Any], Configuration] | None = None  # a copy of the settings, and what they say
@@ -105,9 +114,14 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
         self.compatibility = "postgresql"
         self.features_class = features.DatabaseFeatures
         self.ops_class = operations.DatabaseOperations
-        self.SchemaEditorClass = schema.DatabaseSchemaEditor
+        self._own_editor = schema.DatabaseSchemaEditor
+        self.SchemaEditorClass = _combined(self.SchemaEditorClass, self._own_editor)
         self.operators = {name: sql for name, sql in self.operators.items() if "regex" not in name} | text.OPERATORS
         self.pattern_ops = text.PATTERN_OPERATORS
+
+    def schema_editor(self, *args: Any, **kwargs: Any) -> Any:
+        """Return a ``SchemaEditorClass`` that builds on this setup's editor, whatever class the project chose."""
+        return _combined(self.SchemaEditorClass, self._own_editor)(self, *args, **kwargs)
 
     @cached_property
     def wrap_database_errors(self) -> ErrorWrapper:

@@ -28,9 +28,10 @@ CHANGES = {
     "null=False": 'migrations.AlterField("price", "name", models.CharField(max_length=40, default=""))',
 }
 DJANGOS_EDITOR = """
-from django.db import connection
+from django.db import connections
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
-connection.SchemaEditorClass = DatabaseSchemaEditor
+own = connections["default"]
+own.schema_editor = lambda **options: DatabaseSchemaEditor(own, **options)
 """
 
 

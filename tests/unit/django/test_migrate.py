@@ -9,7 +9,7 @@ import pytest
 from django.apps import apps
 from django.core.management import CommandError, call_command
 from django.core.management.commands.migrate import Command as DjangoCommand
-from django.db import OperationalError, connection
+from django.db import OperationalError, connection, connections
 from django.db.backends.sqlite3.schema import DatabaseSchemaEditor
 from django.db.migrations import RunPython
 from django.db.migrations.recorder import MigrationRecorder
@@ -122,11 +122,32 @@ def test_without_a_leader_it_can_only_find_that_there_is_nothing_to_do(monkeypat
     assert is_applied()
 
 
-@pytest.mark.setups("sqlite")
-def test_it_works_with_a_schema_editor_that_the_project_chose(monkeypatch) -> None:
-    monkeypatch.setattr(connection, "SchemaEditorClass", DatabaseSchemaEditor)
+class Recording(DatabaseSchemaEditor):
+    created: list[str] = []
+
+    def create_model(self, model):
+        self.created.append(model._meta.db_table)
+        super().create_model(model)
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+@pytest.mark.parametrize("chosen", [DatabaseSchemaEditor, Recording])
+def test_it_works_with_a_schema_editor_that_the_project_chose(chosen, monkeypatch) -> None:
+    ours = connection.SchemaEditorClass
+    monkeypatch.setattr(connection, "SchemaEditorClass", chosen)
+    monkeypatch.setattr(Recording, "created", [])
     unapply()
     assert not is_applied()
+    call_command("migrate", "ledger", verbosity=0)
+    assert is_applied() and isinstance(connection.schema_editor(), ours)
+    assert ("ledger_entry" in Recording.created) == (chosen is Recording)
+
+
+@pytest.mark.setups("postgresql", "sqlite")
+def test_the_schema_editor_of_a_projects_own_backend_is_used() -> None:
+    own = type("Own", (type(connections["default"]),), {"SchemaEditorClass": Recording})
+    editor = own(connection.settings_dict).schema_editor()
+    assert isinstance(editor, Recording) and isinstance(editor, connection.SchemaEditorClass)
 
 
 def test_the_migrate_command_of_a_later_application_is_extended(tmp_path, monkeypatch) -> None:
