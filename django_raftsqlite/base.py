@@ -17,6 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.sqlite3.base import FORMAT_QMARK_REGEX
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
 from django.db.utils import DatabaseError
+from django.utils import timezone
 from django.utils.asyncio import async_unsafe
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 from django.utils.functional import cached_property
@@ -316,6 +317,9 @@ def _forget_in_child() -> None:
         if not wrapper.in_atomic_block:
             wrapper.connection = None
     _connected.clear()
+    # asgiref does not renew the lock of the current time zone, which our compilers take for most expressions.
+    for part in vars(timezone._active).values():  # type: ignore[attr-defined]
+        getattr(type(part), "_at_fork_reinit", id)(part)
 
 
 os.register_at_fork(after_in_child=_forget_in_child)

@@ -16,6 +16,7 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
+from .common.interruptions import Event
 from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, expire_barriers, gateway, locks
 from .gateway.connections import (
     check_at_commit,
@@ -146,7 +147,7 @@ class lock:
         if kept is not None:
             self._connection = enclosing
             return self._hold(kept)
-        given_up = threading.Event()
+        given_up = Event()
         taking = _in_own_thread(lambda: self._take(claim, given_up))
         try:
             held = self._hold(await asyncio.wrap_future(taking))
@@ -222,7 +223,7 @@ class lock:
         kept = take_kept(connection, self.name)
         return kept, None if kept else self._check_transaction(), connection if connection.in_atomic_block else None
 
-    def _take(self, claim: bytes | None, given_up: threading.Event | None = None) -> locks.Held:
+    def _take(self, claim: bytes | None, given_up: Event | None = None) -> locks.Held:
         with self._mutex:
             if self._held is not None:
                 raise RuntimeError(f"{self!r} is already in use: call lock(...) again for each block.")

@@ -25,6 +25,7 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from .common.clock import monotonic
+from .common.interruptions import Event
 from .common.shortages import outlives_shortages, start_thread
 from .gateway import Gateway, OwnTable, SQLiteConnection, gateway
 
@@ -266,7 +267,7 @@ class _Subscription:
     def __init__(self, channels: tuple[str, ...], need_thread: Callable[[], None]) -> None:
         self._channels = channels
         self._need_thread = need_thread
-        self._woken = threading.Event()
+        self._woken = Event()
         self._wake_task: Callable[[], object] = lambda: None
         self.passed: _Place | None = None
 

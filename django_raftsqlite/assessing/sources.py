@@ -10,13 +10,14 @@ import warnings
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from django.apps import AppConfig, apps
 from django.conf import settings
+
+from ..common.properties import cached_property
 
 UNREADABLE: Final = (OSError, SyntaxError, ValueError, RecursionError, MemoryError)
 """The errors of reading, parsing or walking a file. Python's parser reports deep nesting by the last two."""

@@ -21,6 +21,7 @@ from django.db import Error, NotSupportedError, OperationalError
 from django.utils.encoding import force_bytes
 
 from .. import exceptions
+from ..common.interruptions import Event
 from ..gateway import uptime
 from .registry import process_cache
 from .standard import StandardCache, awaited
@@ -84,7 +85,7 @@ class Lock:
         for pause in self._pauses(sleep, blocking, blocking_timeout):
             if pause:
                 time.sleep(pause)
-            if self._try(mine, threading.Event()):
+            if self._try(mine, Event()):
                 self._tokens[self._caller()] = mine
                 return True
         return False
@@ -97,7 +98,7 @@ class Lock:
         token: str | bytes | None = None,
     ) -> bool:
         """See acquire(). A task that is cancelled meanwhile does not keep the lock."""
-        mine, cancelled = _number(token), threading.Event()
+        mine, cancelled = _number(token), Event()
         for pause in self._pauses(sleep, blocking, blocking_timeout):
             await asyncio.sleep(pause)
             try:
@@ -126,7 +127,7 @@ class Lock:
         finally:
             waiters.discard(me)
 
-    def _try(self, mine: int, cancelled: threading.Event) -> bool:
+    def _try(self, mine: int, cancelled: Event) -> bool:
         if self._cache._look(self.name)[0] is not None:  # a local read costs the cluster nothing
             return False
         try:

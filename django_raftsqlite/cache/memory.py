@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
 import apsw
 
+from ..common.interruptions import Future
 from ..gateway import Availability, Result, from_reader, memory_database
 from .statements import Asked
 from .store import Batches, wall_time

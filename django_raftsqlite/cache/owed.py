@@ -12,10 +12,10 @@ import logging
 import os
 import secrets
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from pathlib import Path
 
 from ..common import files
+from ..common.interruptions import raise_if_interruption, suppress
 
 logger = logging.getLogger("django_raftsqlite.cache")
 
@@ -47,6 +47,7 @@ class OwedFile:
             else:
                 self._append(self._open[1], new)
         except OSError as error:
+            raise_if_interruption(error)
             if not self._failing:
                 logger.warning(
                     "cannot record the cache keys to delete; if this process exits, stale values may remain: %s",

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import apsw
 from django.db import connections
 
-from ..common.interruptions import is_done
+from ..common.interruptions import Condition, Event, is_done
 from ..common.shortages import outlives_shortages, start_thread
 from ..exceptions import Error, Unavailable
 from ..gateway import Result, uptime
@@ -94,15 +94,15 @@ class ProcessCache:
         self._ahead = -(2**62)
         self._ready = self._closed = False
         self._lock = threading.RLock()
-        self._settling = threading.Condition(self._lock)
+        self._settling = Condition(self._lock)
         self._changes: dict[Key, Change] = {}
         self._owed: dict[Key, Change] = {}
         self._joined: dict[int, Joined] = {}
         self._owed_file = OwedFile(store.folder)
         self._latest: futures.Future[list[Answer]] | None = None
-        self._wake = threading.Event()
+        self._wake = Event()
         self._reads = [0, 0]  # misses and hits
-        self._computing: dict[Key, tuple[threading.Event, int]] = {}
+        self._computing: dict[Key, tuple[Event, int]] = {}
         if store.folder is not None:
             adopt_orphans(store.folder, self._adopt)
             store.on_close(self.close)
@@ -212,7 +212,7 @@ class ProcessCache:
     @contextmanager
     def computing(self, space: str, key: str) -> Iterator[None]:
         """Mark a key's value as being computed. If another thread is computing it, wait for that thread first."""
-        done, thread = threading.Event(), threading.get_ident()
+        done, thread = Event(), threading.get_ident()
         other, whose = self._computing.setdefault((space, key), (done, thread))
         if other is done:
             try:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
-from concurrent import futures
 from contextlib import contextmanager, suppress
 from itertools import count
 from math import inf
 from typing import Any
 
 from ..common.clock import monotonic
+from ..common.interruptions import is_done
 from ..exceptions import Error, Unavailable
 from ..gateway import Gateway
 from ..gateway.batches import Asked
@@ -96,9 +96,9 @@ class Outbox:
         The wait also ends if this process is in a transaction, which may be the caller's and holds all writes up.
         """
         oldest = next(iter(self._relay.unsettled()), batch).since
-        if futures.wait([batch.settled], max(oldest + USUAL_COMMIT_SECONDS - monotonic(), 0)).done:
+        if is_done(batch.settled, oldest + USUAL_COMMIT_SECONDS - monotonic()):
             return True
         with suppress(Error):
             if monotonic() < oldest + stalled and not self._node.is_in_transaction():
-                futures.wait([batch.settled], max(oldest + stalled - monotonic(), 0))
+                is_done(batch.settled, oldest + stalled - monotonic())
         return batch.settled.done()

@@ -8,8 +8,9 @@ import fcntl
 import os
 import re
 import stat
-from contextlib import suppress
 from pathlib import Path
+
+from .interruptions import suppress
 
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 _NOT_OFFERED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
@@ -80,6 +81,13 @@ def put(path: Path, text: str, *, durable: bool, mode: int | None = None, shared
             file.flush()
             sync_descriptor(file.fileno())
     draft.replace(path)
+
+
+def real_path(path: str | os.PathLike[str]) -> Path:
+    """Return a path without links. For a file that exists, this drops no time limit, as ``resolve()`` would."""
+    with suppress(OSError):
+        return Path(os.path.realpath(path, strict=True))
+    return Path(os.path.realpath(path))
 
 
 def make_folder(folder: Path, mode: int) -> None:

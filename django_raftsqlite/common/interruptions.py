@@ -4,27 +4,31 @@ A signal handler can raise any class. CPython runs it when a function begins, a 
 even within a ``finally`` or one of SQLite's callbacks. So code on a caller's thread keeps four rules:
 
 1. An ``except`` that would drop the exception, or take it for an answer, first calls :func:`raise_if_interruption`.
+   A time limit may be a TimeoutError, which is an OSError, so it uses this module's :class:`suppress`.
 2. Before it takes or gives back what others wait for, it passes the cleanup to :func:`on_interruption`.
-3. It takes a lock by ``with``, and uses this module's :class:`Condition`.
+3. It takes a lock by ``with`` or by :func:`try_acquire`, and uses this module's Condition, Event, Future and
+   Semaphore. The standard library's take their locks in Python code, where an interruption leaves them held.
 4. A wait that ends at its own deadline raises :class:`InternalTimeoutError`, never a plain TimeoutError.
 """
 
 from __future__ import annotations
 
+import contextlib
 import inspect
+import queue
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
-from contextlib import suppress
-from functools import wraps
+from concurrent import futures
+from functools import partial, wraps
 from operator import attrgetter
 from traceback import walk_tb
 from types import FrameType
 from typing import Any, TypeVar, cast
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
+_T = TypeVar("_T")
 
 _OURS = "django_raftsqlite."
 _CORE = tuple(f"{_OURS}{layer}." for layer in ("dbapi", "node", "raft", "sqlite", "common"))
@@ -46,8 +50,60 @@ class Condition(threading.Condition):
     __enter__ = property(attrgetter("_lock.__enter__"))
     __exit__ = property(attrgetter("_lock.__exit__"))
 
+    def wait(self, timeout: float | None = None) -> bool:
+        try:
+            return super().wait(timeout)
+        except BaseException:
+            if not self._is_owned():  # type: ignore[attr-defined]
+                self.acquire()  # it came just after the lock was given up for the wait
+            raise
 
-def is_done(future: Future[Any], timeout: float) -> bool:
+
+class Event(threading.Event):
+    """An event whose lock no interruption leaves held."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._cond = Condition()
+
+
+class Future(futures.Future[_T]):
+    """A future whose lock no interruption leaves held."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._condition = Condition()
+
+
+class Semaphore:
+    """A semaphore for :func:`try_acquire`, whose methods run no Python code."""
+
+    def __init__(self, size: int) -> None:
+        free: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        self.acquire, self.release = free.get, partial(free.put, True)
+        for _ in range(size):
+            self.release()
+
+
+def try_acquire(lock: Any, seconds: float, taken: list[bool]) -> bool:
+    """Wait for a lock for some seconds, and return whether it is taken.
+
+    Call this inside a ``try`` whose ``finally`` releases the lock ``if taken``. C code fills that list, so no signal
+    handler runs between taking the lock and recording that.
+    """
+    with contextlib.suppress(queue.Empty):
+        taken.extend(filter(None, map(lock.acquire, [True], [seconds])))
+    return bool(taken)
+
+
+class suppress(contextlib.suppress):
+    """A ``contextlib.suppress`` that lets interruptions pass."""
+
+    def __exit__(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
+        return error is not None and super().__exit__(kind, error, traceback) and not is_interruption(error)
+
+
+def is_done(future: futures.Future[Any], timeout: float) -> bool:
     """Wait until a future is finished or cancelled, and return whether it is. Its own waits raise TimeoutError."""
     with future._condition:  # futures.wait() misses a cancellation, and a callback would drop an interruption
         return future._condition.wait_for(future.done, timeout)
@@ -112,7 +168,7 @@ def clear_frames(error: BaseException) -> None:
     for each in _chain(error):
         for frame, _ in walk_tb(each.__traceback__):
             if _module(frame).startswith(_OURS) or _module(frame) in sys.stdlib_module_names:
-                with suppress(RuntimeError):  # it is still running
+                with contextlib.suppress(RuntimeError):  # it is still running
                     frame.clear()
                     _ = frame.f_locals  # before Python 3.13, a copy of the variables stays until the next access
 

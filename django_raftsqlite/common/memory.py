@@ -6,6 +6,8 @@ import os
 import resource
 from pathlib import Path
 
+from .interruptions import raise_if_interruption
+
 MEMBERSHIP = Path("/proc/self/cgroup")
 GROUPS = Path("/sys/fs/cgroup")
 
@@ -27,5 +29,6 @@ def memory_limit() -> int:
 def _text(path: Path) -> str:
     try:
         return os.fsdecode(path.read_bytes()).strip()
-    except OSError:
+    except OSError as error:
+        raise_if_interruption(error)
         return ""

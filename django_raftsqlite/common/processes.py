@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from .interruptions import raise_if_interruption
+
 
 def is_suspended(pid: int | None) -> bool:
     """Return whether a signal such as SIGSTOP has suspended a process. Return False on a system without /proc."""
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"T"
-    except OSError:
+    except OSError as error:
+        raise_if_interruption(error)
         return False
 
 

@@ -14,7 +14,6 @@ import resource
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import wraps
 from math import inf
 from typing import Any, ParamSpec, TypeVar
@@ -22,6 +21,7 @@ from typing import Any, ParamSpec, TypeVar
 import apsw
 
 from .clock import monotonic
+from .interruptions import Event, raise_if_interruption, suppress
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -66,6 +66,7 @@ def require_memory_for_thread() -> None:
     try:
         mmap.mmap(-1, THREAD_BYTES, mmap.MAP_PRIVATE).close()
     except OSError as error:
+        raise_if_interruption(error)
         raise RuntimeError(f"can't start new thread: {error}") from error
 
 
@@ -74,6 +75,7 @@ def start_thread(thread: threading.Thread) -> None:
     require_memory_for_thread()
     started: Any = getattr(thread, "_started", None)  # the event for which start() waits; gevent replaces it
     if type(started).__module__ == "threading":
+        started = thread._started = Event()  # type: ignore[attr-defined]
         wait = started.wait
 
         def wait_briefly() -> None:

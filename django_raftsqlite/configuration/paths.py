@@ -7,6 +7,8 @@ import re
 import stat
 from pathlib import Path
 
+from ..common.files import real_path
+from ..common.interruptions import raise_if_interruption
 from ..common.wording import kind
 from ..node.start.ownership import find_inaccessible_folder
 from .given import Given
@@ -55,7 +57,8 @@ def _is_folder(path: Path) -> bool:
         return stat.S_ISDIR(path.stat().st_mode)
     except PermissionError:
         raise
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        raise_if_interruption(error)
         return False
 
 
@@ -66,7 +69,7 @@ def _linked(name: Path) -> Path:
     """
     if not name.is_symlink():
         return name
-    file = name.resolve()
+    file = real_path(name)
     beside_link = name.with_name(f"{name.name}.raft").is_dir() and not file.with_name(f"{file.name}.raft").is_dir()
     return name if beside_link else file
 

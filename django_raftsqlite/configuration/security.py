@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ..common import files
 from ..common.addresses import is_loopback, parse_address
+from ..common.interruptions import raise_if_interruption
 from ..common.wording import kind, suggest
 from ..node.api import TLSFiles
 from .given import Given
@@ -136,6 +137,7 @@ class Secrets:
         except UnicodeError:
             reason = "it is not text in UTF-8"  # the error's own text quotes the file
         except OSError as error:
+            raise_if_interruption(error)
             reason = error.strerror or type(error).__name__
         except ValueError as error:
             reason = str(error)

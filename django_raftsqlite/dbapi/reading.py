@@ -15,7 +15,7 @@ from typing import Any, Protocol, TypeVar
 import apsw
 
 from ..common.clock import monotonic
-from ..common.interruptions import interruptible, raise_if_interruption
+from ..common.interruptions import interruptible, raise_if_interruption, try_acquire
 from ..exceptions import OperationalError
 from ..sqlite import forking
 from ..sqlite.determinism import clock
@@ -537,15 +537,15 @@ class Readers:
 
         The next statement gets another reader. Any thread may call this method, which never waits for the lock.
         """
-        if not self.lock.acquire(blocking=False):
-            return
+        taken: list[bool] = []
         try:
-            home = self.home
+            home = self.home if try_acquire(self.lock, 0, taken) else None
             if home is not None and not home.open and not home.private:
                 self.home = None
                 self._release(home)
         finally:
-            self.lock.release()
+            if taken:
+                self.lock.release()
 
     def alter(self, alteration: Callable[[apsw.Connection], _T]) -> _T:
         """Call ``alteration`` on the current reader's SQLite connection, and return the result.

@@ -13,6 +13,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import apsw
 from django.db import connections
 
+from ..common.interruptions import Event
 from ..common.protocols import GROUPS_SINCE
 from ..configuration import TEST
 from ..dbapi.connection import Connection
@@ -226,7 +227,7 @@ class Gateway:
         wait: float,
         claim: bytes | None = None,
         tell: Callable[[float], object] = lambda _renewed: None,
-        given_up: threading.Event | None = None,
+        given_up: Event | None = None,
     ) -> locks.Held:
         """Acquire a cluster-wide lock. :func:`.locks.take` explains the arguments."""
         return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, tell=tell, given_up=given_up)

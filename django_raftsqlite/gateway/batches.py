@@ -11,13 +11,12 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple, Protocol, cast
 
 from ..common.clock import monotonic
-from ..common.interruptions import Condition, is_done, raise_if_interruption
+from ..common.interruptions import Condition, Event, Future, is_done, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi import reading
 from ..dbapi.connection import Connection
@@ -215,15 +214,16 @@ class Sender:
         """Wait as :meth:`flush` does, but only for the batches that were queued before this call."""
         with self._changed:
             earlier = [batch.answers for batch in (*self._at_work, *self._waiting)]
-        return not wait(earlier, timeout).not_done
+        deadline = monotonic() + timeout
+        return all(is_done(each, deadline - monotonic()) for each in earlier)
 
     def flush_fenced(self, fence: Fence) -> None:
         """Wait until the batches that require the lock ``fence`` have finished, or their deadlines have passed."""
         with self._changed:
             fenced = [batch for batch in (*self._at_work, *self._waiting) if fence in batch.fences]
-        if fenced:
-            left = max(batch.deadline for batch in fenced) - monotonic()
-            wait([batch.answers for batch in fenced], max(left, 0.0) + GRACE_SECONDS)
+        deadline = max([monotonic(), *(batch.deadline for batch in fenced)]) + GRACE_SECONDS
+        for batch in fenced:
+            is_done(batch.answers, deadline - monotonic())
 
     @property
     def waiting(self) -> int:
@@ -450,14 +450,14 @@ def run_together(connection: Connection, work: Callable[[], object], deadline: f
 
 
 @contextmanager
-def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[threading.Event]:
+def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[Event]:
     """Abort the open transaction, even during a statement, if the ``with`` block takes longer than ``seconds``.
 
     Yield an event that is set when the time runs out. ``by`` names the cause in the transaction's error message.
     """
     transaction = connection.transaction
     assert transaction is not None
-    done, late = threading.Event(), threading.Event()
+    done, late = Event(), Event()
 
     def watch() -> None:
         while not done.wait(MIN_WAIT_SECONDS if late.is_set() else seconds):

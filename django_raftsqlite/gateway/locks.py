@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import NoReturn
 
 from ..common.clock import boottime, monotonic
+from ..common.interruptions import Event
 from ..common.shortages import outlives_shortages, start_thread
 from ..dbapi.errors import borrowed, from_statement
 from ..exceptions import CommitOutcomeUnknown, Error, LeaseTimeout, LockLost, LockTimeout, Unavailable
@@ -82,7 +83,7 @@ class Held:
         self._node = node
         self.renewal = request._replace(act=LockAction.RENEW)
         self.tell = tell
-        self._over = threading.Event()
+        self._over = Event()
         self._release_later = False
         self._checker: threading.Thread | None = None
         self._thread = threading.Thread(target=self._keep, name=f"raftsqlite-lock {request.name}", daemon=True)
@@ -201,7 +202,7 @@ def take(
     wait: float,
     claim: bytes | None = None,
     tell: Callable[[float], object] = lambda _renewed: None,
-    given_up: threading.Event | None = None,
+    given_up: Event | None = None,
 ) -> Held:
     """Acquire the lock ``name``, waiting up to ``wait`` seconds. Waiters get the lock in order of arrival.
 
@@ -213,7 +214,7 @@ def take(
     request = LockRequest(
         LockAction.TAKE if wait > 0 else LockAction.TRY, name, os.urandom(16), round(lease * 1000), who
     )
-    line = _Line(node, request, monotonic() + wait, given_up or threading.Event())
+    line = _Line(node, request, monotonic() + wait, given_up or Event())
     asked_again = False
     try:
         while True:
@@ -247,12 +248,12 @@ class _Waiters:
     def forget(self) -> None:
         """Begin without waiters, as a forked child must."""
         self._mutex = threading.Lock()
-        self._queues: dict[object, dict[int, threading.Event]] = {}
+        self._queues: dict[object, dict[int, Event]] = {}
 
     @contextlib.contextmanager
-    def join(self, lock: object, number: int) -> Iterator[threading.Event]:
+    def join(self, lock: object, number: int) -> Iterator[Event]:
         """Be a waiter during the block. The event is set while no other waiter of this process is ahead."""
-        first = threading.Event()
+        first = Event()
         try:
             with self._changing(lock) as queue:
                 queue[number] = first
@@ -262,7 +263,7 @@ class _Waiters:
                 queue.pop(number, None)
 
     @contextlib.contextmanager
-    def _changing(self, lock: object) -> Iterator[dict[int, threading.Event]]:
+    def _changing(self, lock: object) -> Iterator[dict[int, Event]]:
         with self._mutex:
             if queue := self._queues.setdefault(lock, {}):
                 queue[min(queue)].clear()
@@ -284,7 +285,7 @@ class _Line:
     first waiter of a process polls the file. The others sleep until they are first, or until a request may be due.
     """
 
-    def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: threading.Event) -> None:
+    def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: Event) -> None:
         self._node = node
         self._request = request
         self._deadline = deadline

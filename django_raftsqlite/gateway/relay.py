@@ -12,11 +12,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
 from ..common.clock import monotonic
+from ..common.interruptions import Future
 from ..common.shortages import outlives_shortages
 from ..exceptions import Error, HostLost, IntegrityError, Unavailable
 from ..node.api import Backend, NodeConfig

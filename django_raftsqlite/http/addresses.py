@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from ..common.interruptions import Event
 from ..common.shortages import outlives_shortages
 from ..exceptions import Error
 from ..gateway import Gateway, NodeConfig, OwnTable
@@ -51,7 +52,7 @@ def _known(node: Gateway) -> dict[str, str]:
 @contextmanager
 def advertising(config: NodeConfig, url: str | None) -> Iterator[None]:
     """Publish this member's URL, or its lack of one, from a thread, and again after each restore."""
-    stopped = threading.Event()
+    stopped = Event()
 
     @outlives_shortages
     def work() -> None:

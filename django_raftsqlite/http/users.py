@@ -20,6 +20,7 @@ from typing import Any
 from django.contrib.auth.hashers import BCryptPasswordHasher, check_password, identify_hasher
 
 from ..common.clock import monotonic
+from ..common.interruptions import Event, Semaphore, try_acquire
 
 logger = logging.getLogger("django_raftsqlite.http")
 
@@ -75,7 +76,7 @@ class _Check:
 
     right: bool | None = None
     until: float = math.inf
-    done: threading.Event = field(default_factory=threading.Event)
+    done: Event = field(default_factory=Event)
 
 
 class Users:
@@ -85,7 +86,7 @@ class Users:
         """Raises UsersFault."""
         self._path = path
         self._key = secrets.token_bytes(32)
-        self._turns = threading.BoundedSemaphore(AT_ONCE)
+        self._turns = Semaphore(AT_ONCE)
         self._checks: dict[bytes, _Check] = {}
         self._mutex = threading.Lock()
         self._fault: str | None = None
@@ -129,13 +130,13 @@ class Users:
         mark = hmac.digest(self._key, json.dumps([name, password, stored]).encode(), "sha256")
         check, mine = self._check_of(mark)
         if mine:
+            taken: list[bool] = []
             try:
-                if self._turns.acquire(timeout=MAX_TURN_SECONDS):
-                    try:
-                        check.right = _fits(password, stored) and user is not None
-                    finally:
-                        self._turns.release()
+                if try_acquire(self._turns, MAX_TURN_SECONDS, taken):
+                    check.right = _fits(password, stored) and user is not None
             finally:
+                if taken:
+                    self._turns.release()
                 check.until = 0.0 if check.right is None else monotonic() + REMEMBERED_SECONDS
                 check.done.set()
         if not check.done.wait(2 * MAX_TURN_SECONDS) or check.right is None:

@@ -15,7 +15,6 @@ import resource
 import signal
 import subprocess
 import sys
-import threading
 import traceback
 import weakref
 from collections.abc import Callable, Iterator
@@ -31,6 +30,7 @@ from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
 from ..common.interpreter import interpreter
+from ..common.interruptions import Semaphore, try_acquire
 from ..gateway import DatabaseFile, Gateway
 from .limits import (
     MAX_WAIT_SECONDS,
@@ -112,7 +112,7 @@ class _Worker:
 
 _idle: list[_Worker] = []
 _all: weakref.WeakSet[_Worker] = weakref.WeakSet()
-_turns = threading.BoundedSemaphore(THREADS)
+_turns = Semaphore(THREADS)
 
 
 def in_worker(
@@ -126,9 +126,10 @@ def in_worker(
     Raises OverLimit, the task's Refused, and Unavailable if the node must not be read or no worker is free in time.
     """
     turns = _turns
-    if not turns.acquire(timeout=MAX_WAIT_SECONDS):
-        raise WorkerUnavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
+    taken: list[bool] = []
     try:
+        if not try_acquire(turns, MAX_WAIT_SECONDS, taken):
+            raise WorkerUnavailable(f"all {THREADS} worker processes of the HTTP API are busy", "too slow")
         file = node.readable_file()
         worker = _begin((task, file._replace(registrars=tuple(map(_importable, file.registrars))), args, kwargs))
         seconds = MAX_WAIT_SECONDS
@@ -143,7 +144,8 @@ def in_worker(
             raise
         _idle.append(worker)
     finally:
-        turns.release()
+        if taken:
+            turns.release()
     if item.error is not None:
         raise item.error
 
@@ -189,7 +191,7 @@ def _close_idle() -> None:
 def _leave_to_parent() -> None:
     """Forget the workers in a forked child, whose copies of the pipes would keep them alive."""
     global _turns  # noqa: PLW0603 - it may be held by threads that do not exist here
-    _turns = threading.BoundedSemaphore(THREADS)
+    _turns = Semaphore(THREADS)
     for worker in list(_all):
         worker.pipe.close()
         worker.process.returncode = 0  # not its child

@@ -7,12 +7,12 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
+from ..common.properties import cached_property
 from ..configuration import Configuration, configure
 from ..configuration.following import with_followers
 from ..configuration.setups import with_setups

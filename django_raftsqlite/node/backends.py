@@ -16,7 +16,7 @@ import apsw
 
 from ..common import files
 from ..common.clock import monotonic
-from ..common.interruptions import raise_if_interruption
+from ..common.interruptions import raise_if_interruption, try_acquire
 from ..common.processes import describe_silence, is_suspended
 from ..common.shortages import outlives_shortages
 from ..exceptions import HostLost, OperationalError, Unavailable
@@ -39,6 +39,7 @@ from .start.lock import FolderLock
 from .start.members_file import is_alone
 from .start.reopening import Reopener
 from .status_types import NodeStatus
+from .threads import shielded
 
 logger = logging.getLogger("django_raftsqlite.node")
 
@@ -116,10 +117,14 @@ class Backends:
             raise OperationalError(f"the node of {self.config.name} was opened before this process forked")
         if deadline is None:
             deadline = monotonic() + self.config.timeout
-        if not self._mutex.acquire(timeout=max(deadline - monotonic(), MIN_WAIT_SECONDS)):
-            why = self._trouble or f"the node of {self.config.name} was not opened in time by another thread"
-            raise Unavailable(why, "too slow")
+        return shielded(lambda: self._replace(deadline), "raftsqlite-connect")
+
+    def _replace(self, deadline: float) -> Backend:
+        taken: list[bool] = []
         try:
+            if not try_acquire(self._mutex, left(deadline), taken):
+                why = self._trouble or f"the node of {self.config.name} was not opened in time by another thread"
+                raise Unavailable(why, "too slow")
             backend = self._backend
             if backend is not None and backend.lost:
                 backend.close()
@@ -131,7 +136,8 @@ class Backends:
                 self._trouble = None
             return backend
         finally:
-            self._mutex.release()
+            if taken:
+                self._mutex.release()
 
     def call_idempotent(self, call: Callable[[Backend, float], T], deadline: float) -> T:
         """Make an idempotent call on the backend, and repeat the call on the next backend if the host is lost."""

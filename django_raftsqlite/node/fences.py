@@ -10,6 +10,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from ..common.files import real_path
 from ..exceptions import OperationalError
 from ..sqlite.entry import Fence
 
@@ -19,7 +20,7 @@ VARIABLE = "RAFT_FENCE"
 
 def environment(path: Path, fence: Fence) -> Mapping[str, str]:
     """Return environment variables with which a child process can write to ``path`` only while ``fence`` holds."""
-    return {VARIABLE: json.dumps([*_named(), [os.path.realpath(path), *fence]])}
+    return {VARIABLE: json.dumps([*_named(), [str(real_path(path)), *fence]])}
 
 
 def from_environment(path: Path) -> tuple[Fence, ...]:
@@ -29,7 +30,7 @@ def from_environment(path: Path) -> tuple[Fence, ...]:
     """
     if VARIABLE not in os.environ:
         return ()
-    here = os.path.realpath(path)
+    here = str(real_path(path))
     return tuple(Fence(name, token) for file, name, token in _named() if file == here)
 
 

@@ -9,6 +9,8 @@ import threading
 from pathlib import Path
 
 from ..common import logs
+from ..common.files import real_path
+from ..common.interruptions import raise_if_interruption
 from ..exceptions import HostLost, OperationalError
 from ..sqlite import forking
 from .api import NodeConfig
@@ -25,7 +27,7 @@ _nodes: dict[Path, ProcessNode] = {}
 def open_node(config: NodeConfig) -> ProcessNode:
     """Return this process's node for ``config.name``, creating it if necessary. Aliases of one file share a node."""
     forking.notice()
-    key = Path(os.path.realpath(config.name))
+    key = real_path(config.name)
     with _mutex:
         node = _nodes.get(key)
         if node is None or node.closed:
@@ -35,7 +37,7 @@ def open_node(config: NodeConfig) -> ProcessNode:
 
 def find_node(config: NodeConfig) -> ProcessNode | None:
     """Return this process's node for ``config.name`` if it is open."""
-    node = _nodes.get(Path(os.path.realpath(config.name)))
+    node = _nodes.get(real_path(config.name))
     return None if node is None or node.closed else node
 
 
@@ -54,7 +56,8 @@ def attach_node(config: NodeConfig) -> AttachedNode | None:
         raise refusal(closed) from error
     except wire.HostBusy:
         raise
-    except (OSError, HostLost):
+    except (OSError, HostLost) as error:
+        raise_if_interruption(error)
         return None
 
 
@@ -69,7 +72,7 @@ def hosted_status(config: NodeConfig) -> NodeStatus | None:
 def close_node(name: Path) -> None:
     """Close this process's node for that database file, if it has one."""
     with _mutex:
-        node = _nodes.pop(Path(os.path.realpath(name)), None)
+        node = _nodes.pop(real_path(name), None)
     if node is not None:
         node.close()
 

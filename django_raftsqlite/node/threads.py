@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..common.interruptions import Condition, raise_if_interruption
+from ..common.interruptions import Condition, Future, raise_if_interruption
 from ..common.shortages import outlives_shortages, start_thread
 
 if TYPE_CHECKING:
@@ -89,6 +89,32 @@ def call_and_wait(call: Callable[..., object], job: Callable[[], T], go_on: Call
     answer = reply.wait(lambda: (go_on(), 0.1)[1])
     assert answer is not None
     return answer[0]
+
+
+def shielded(job: Callable[[], T], name: str) -> T:
+    """Return the result of a job that no signal handler may interrupt. An interruption ends only the wait for it.
+
+    Handlers run on the main thread, which therefore leaves the job to a new thread, if it can get one. The job must
+    end by itself.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        return job()
+    outcome: Future[T] = Future()
+
+    def run() -> None:
+        if outcome.set_running_or_notify_cancel():
+            try:
+                outcome.set_result(job())
+            except BaseException as error:
+                outcome.set_exception(error)
+
+    try:
+        start_thread(threading.Thread(target=run, name=name, daemon=True))
+    except RuntimeError as error:
+        raise_if_interruption(error)
+        if outcome.cancel():
+            return job()
+    return outcome.result()
 
 
 class Signal:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cache, cached_property
+from functools import cache
 from math import inf
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from django.db.models.lookups import IStartsWith
 from django.db.models.sql.compiler import SQLCompiler
 
 from ..common.interruptions import clear_frames, is_interruption
+from ..common.properties import cached_property
 from ..exceptions import Error
 from ..gateway import Gateway, SQLiteConnection
 from ..sqlite.text import quoted

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
@@ -19,6 +18,7 @@ from django.db.models.sql import compiler as django_compiler
 from django.db.models.sql.where import WhereNode
 
 from .. import compiler as plain_compiler
+from ..common.properties import cached_property
 from ..sqlite.text import has_keyword, masked
 from . import distinct
 from .assignment import Assigning, assigned, bound

@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property
 from math import inf
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db.models.sql.where import WhereNode
 
 from ..common.interruptions import raise_if_interruption
+from ..common.properties import cached_property
 from ..dbapi.types import adapt
 from ..gateway import SQLiteConnection
 from ..sqlite.text import has_keyword, outer_tokens

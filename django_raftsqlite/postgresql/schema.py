@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from functools import cached_property
 from typing import Any
 
 from django.db import NotSupportedError
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from ..common.properties import cached_property
 from ..schema import DatabaseSchemaEditor as PlainSchemaEditor
 from .assignment import assigned
 from .clock_uses import refuse_clock

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Set
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from functools import cached_property
 
 import msgpack
 
 from ..common.addresses import parse_address
+from ..common.properties import cached_property
 
 ID_BYTES = 16
 MAX_MEMBERS = 64

@@ -12,11 +12,10 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from typing import Any, Protocol
 
 from ..common.clock import monotonic
-from ..common.interruptions import is_interruption, raise_if_interruption
+from ..common.interruptions import Future, is_interruption, raise_if_interruption
 from ..common.priority import PRIORITY
 from ..common.shortages import outlives_shortages, start_thread
 

@@ -7,10 +7,9 @@ Three things go wrong in the child of a process that has a database open:
   process could reset the WAL or truncate the -shm. So the child overwrites the inode in each record, and SQLite
   creates new records. (Overriding fstat(2) would be the documented way, but can deadlock: a Python function there
   waits for the interpreter lock, whose holder may be waiting for SQLite's mutex.)
-- A mutex that another thread held at the fork is never released in the child. The busiest mutex guards the memory
-  statistics, so this module turns the statistics off. :data:`opening` keeps the mutexes for opening and closing free
-  during a fork. The other mutexes are held for nanoseconds. :func:`check` detects a stuck mutex, so that the child
-  gets an error instead of hanging.
+- A mutex that another thread held at the fork would never be released in the child, so the child frees SQLite's
+  global mutexes. :data:`opening` keeps the list of open files from changing during a fork. What else they guard,
+  counters and the random number generator, does no harm if it is half updated.
 - The garbage collector closes inherited connections, at the latest when the interpreter exits. See
   :func:`keep_for_ever`.
 """
@@ -20,10 +19,15 @@ from __future__ import annotations
 import ctypes
 import os
 import threading
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import apsw
 
+from ..common.interruptions import raise_if_interruption, try_acquire
 from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
 
@@ -33,13 +37,14 @@ OPEN_TIMEOUT_SECONDS = 5.0
 opening = threading.RLock()
 """The lock that a thread holds while opening or closing a connection, so that no other thread forks meanwhile."""
 
-MUTEX_TIMEOUT_SECONDS = 5.0
-"""The time after which a forked child concludes that a SQLite mutex will never be released."""
+_STATIC_MUTEXES = range(2, 14)
+"""SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3 (https://sqlite.org/c3ref/c_mutex_fast.html)."""
+_MUTEX_ALLOC, _MUTEX_LEAVE, _MUTEX_TRY = 130, 133, 134
+"""The places of these functions in struct sqlite3_api_routines (sqlite3ext.h), which only ever grows at its end."""
 
 _paths: set[str] = set()
 _process = os.getpid()
 _checked = True
-_checking = threading.Lock()
 _thread = threading.local()
 
 
@@ -68,39 +73,16 @@ def notice() -> None:
 
 
 def check() -> None:
-    """Check that a forked child can use SQLite, and discard SQLite's inherited file state. Call before using SQLite.
-
-    A mutex that another thread held at the fork stays locked. To detect that, a test statement takes the mutexes of
-    the page cache statistics and of the random number generator, in a thread that is abandoned if it hangs.
-
-    Raises OperationalError if a mutex was held at the fork, or if the inherited state cannot be discarded.
-    """
+    """Discard SQLite's inherited file state in a forked child, or raise OperationalError. Call before opening."""
     global _checked  # noqa: PLW0603 - once in each process
-    done = threading.Event()
-    problems: list[BaseException] = []
-
-    def take() -> None:
-        try:
-            connection = UnhookedConnection(":memory:")
-            connection.execute("CREATE TABLE t AS SELECT randomblob(8)")
-            connection.close()
-            _forget_records()
-        except BaseException as error:
-            problems.append(error)
-        done.set()
-
-    with _checking:
-        if _checked:
-            return
-        threading.Thread(target=take, name="raftsqlite-forked", daemon=True).start()
-        if not done.wait(MUTEX_TIMEOUT_SECONDS):
-            raise OperationalError(
-                f"this process ({os.getpid()}) was forked while another thread was inside SQLite, and cannot use "
-                "SQLite: end the process and fork again, or fork before threads use the database"
-            )
-        if problems:
-            raise OperationalError(f"this process ({os.getpid()}) was forked, and {problems[0]}") from problems[0]
-        _checked = True
+    with opening:
+        if not _checked:
+            try:
+                _forget_records()
+            except (OperationalError, OSError, apsw.Error) as error:
+                raise_if_interruption(error)
+                raise OperationalError(f"this process ({os.getpid()}) was forked, and {error}") from error
+            _checked = True
 
 
 def keep_for_ever(thing: object) -> None:
@@ -109,7 +91,7 @@ def keep_for_ever(thing: object) -> None:
 
 
 def _without_statistics() -> None:
-    """Turn off SQLite's memory statistics, unless a connection is open: the change requires shutting SQLite down."""
+    """Turn off the memory statistics, whose mutex each allocation takes. That needs all connections to be closed."""
     if not apsw.connections():
         apsw.shutdown()
         try:
@@ -162,22 +144,59 @@ class _UnixFile(ctypes.Structure):
     ]
 
 
+def _static_mutexes() -> list[tuple[Callable[[], object], Callable[[], object]]]:
+    """Return sqlite3_mutex_try() and sqlite3_mutex_leave() for each global mutex.
+
+    APSW hides SQLite's symbols. But SQLite passes its functions to each extension, and a VFS says what to load.
+    """
+    address, api = ctypes.c_void_p, list[int]()
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, address, address, ctypes.POINTER(address))  # type: ignore[untyped-decorator]
+    def extension(_database: int, _error: int, routines: Any) -> int:
+        api.extend(routines[: _MUTEX_TRY + 1])
+        return apsw.SQLITE_OK
+
+    class Loader(apsw.VFS):
+        def xDlOpen(self, *_: object) -> int:
+            return ctypes.cast(extension, address).value or 0
+
+        xDlSym = xDlClose = xDlOpen  # type: ignore[assignment]
+
+    loader = Loader("raftsqlite-loader", "")
+    with closing(UnhookedConnection(":memory:", vfs="raftsqlite-loader")) as connection:
+        connection.enable_load_extension(True)
+        connection.load_extension("mutexes")
+    loader.unregister()
+    mutexes = map(ctypes.PYFUNCTYPE(address, ctypes.c_int)(api[_MUTEX_ALLOC]), _STATIC_MUTEXES)
+    take, leave = (ctypes.PYFUNCTYPE(None, address)(api[each]) for each in (_MUTEX_TRY, _MUTEX_LEAVE))
+    return [(partial(take, each), partial(leave, each)) for each in mutexes]
+
+
+def _free_mutexes() -> None:
+    for take, leave in _mutexes:
+        take()  # fails if a thread of the parent holds it
+        leave()
+
+
 def _before() -> None:
-    _thread.holds = opening.acquire(timeout=OPEN_TIMEOUT_SECONDS)
+    _thread.taken = []
+    try_acquire(opening, OPEN_TIMEOUT_SECONDS, _thread.taken)
 
 
 def _after_in_parent() -> None:
-    if _thread.holds:
+    if getattr(_thread, "taken", None):
+        _thread.taken = None
         opening.release()
 
 
 def _after_in_child() -> None:
-    global opening, _checked, _checking, _process  # noqa: PLW0603 - a new process
-    _process = os.getpid()
-    _checked = False
-    _checking = threading.Lock()
+    global opening, _checked, _process  # noqa: PLW0603 - a new process
+    _process, _checked, _thread.taken = os.getpid(), False, None
     opening = threading.RLock()
 
 
 _without_statistics()
+_mutexes = _static_mutexes() if hasattr(apsw.Connection, "load_extension") else []
 os.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
+# Twice in the parent, because the handler of a signal that came during the fork can end the first call.
+os.register_at_fork(after_in_parent=_after_in_parent, after_in_child=_free_mutexes)

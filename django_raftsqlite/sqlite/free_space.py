@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import apsw
 
+from ..common.interruptions import raise_if_interruption
 from ..common.unhooked import UnhookedConnection
 from . import forking
 
@@ -97,6 +98,7 @@ def use_best_temporary_folder(database: Path) -> bool:
             quoted = str(place.folder.absolute()).replace("'", "''")
             connection.execute(f"PRAGMA temp_store_directory = '{quoted}'")
     except (OSError, apsw.Error) as error:
+        raise_if_interruption(error)
         logger.warning("cannot change the directory of SQLite's temporary files: %s", error)
         return False
     logger.info(
@@ -132,4 +134,5 @@ def _free(folder: Path) -> str:
     try:
         return f"{shutil.disk_usage(folder).free >> 20} MiB are free"
     except OSError as error:
+        raise_if_interruption(error)
         return f"the free space is unknown ({error.strerror})"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import io
-from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -20,6 +19,7 @@ from django.template.defaultfilters import filesizeformat
 from django.utils.deconstruct import deconstructible
 from django.utils.encoding import filepath_to_uri
 
+from ..common.interruptions import suppress
 from .database import database_of
 from .files import Draft, GroupFile, Reader
 from .store import Entry, Store, clean_name

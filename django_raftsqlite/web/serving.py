@@ -21,6 +21,7 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.db import connections
 
+from ..common.interruptions import Event
 from ..common.shortages import outlives_shortages, start_thread
 from ..configuration import configure
 from ..exceptions import OperationalError
@@ -50,7 +51,7 @@ class Opening:
 
     def _reset(self) -> None:
         self._mutex = threading.Lock()
-        self._cancelled = threading.Event()
+        self._cancelled = Event()
         self._thread: threading.Thread | None = None
         self._opens = False  # the delay is over
 

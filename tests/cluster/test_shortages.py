@@ -271,7 +271,7 @@ def test_the_start_of_a_thread_that_dies_before_its_first_call_fails_instead_of_
 def test_a_node_starts_although_it_lacks_the_memory_to_reserve_disk_space(tmp_path):
     config = NodeConfig(name=tmp_path / "db.sqlite3", address="standalone", peers=("standalone",))
     with closing(ProcessNode(config)) as node:
-        with fails_once(reserve, "_fill", MemoryError(), thread=threading.current_thread().name):
+        with fails_once(reserve, "_fill", MemoryError(), thread="raftsqlite-connect"):
             node.backend()
         write(node, "CREATE TABLE t (x)")
         assert node.hosting

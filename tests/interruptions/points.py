@@ -36,12 +36,15 @@ class Points:
     def _ring(self, *_: object) -> None:
         raise self.error
 
+    def _point(self, frame: FrameType) -> Point:
+        return frame.f_code, frame.f_lasti
+
     def _profile(self, frame: FrameType, event: str, function: object) -> None:
         del function  # the traceback would keep its object alive
         begins = event == "call" and not frame.f_code.co_flags & inspect.CO_GENERATOR
         if (begins or event == "c_return") and _is_ours(frame):
-            self.passed[point := (frame.f_code, frame.f_lasti)] += 1
-            if point == self._target and self.passed[point] == self._nth:
+            self.passed[point := self._point(frame)] += 1
+            if self._nth and point == self._target and self.passed[point] == self._nth:
                 while frame is not None:
                     self.stack.append(f"{frame.f_code.co_qualname}:{frame.f_lineno}")
                     frame = frame.f_back

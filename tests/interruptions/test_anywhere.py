@@ -19,3 +19,11 @@ def test_an_interruption_at_any_point_ends_only_its_own_job(words):
         command, cwd=Path(__file__).parents[2], timeout=scaled(110), stdout=subprocess.PIPE, text=True, check=False
     )
     assert done.returncode == 0, done.stdout
+
+
+def test_no_handler_for_system_errors_drops_a_time_limit():
+    command = [sys.executable, "-m", f"{__package__}.handlers"]
+    done = subprocess.run(
+        command, cwd=Path(__file__).parents[2], timeout=scaled(110), stdout=subprocess.PIPE, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout

@@ -174,8 +174,9 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             for name in ("time", "threading", "queue", "secrets"):
                 if getattr(module, name, None) is sys.modules[name]:
                     put(module, name, getattr(threads, name))
-            if getattr(module, "Condition", None) is interruptions.Condition:
-                put(module, "Condition", threads.threading.Condition)
+            for name in ("Condition", "Event"):
+                if getattr(module, name, None) is getattr(interruptions, name):
+                    put(module, name, getattr(threads.threading, name))
             for name in vars(module).keys() & {"monotonic", "boottime"}:
                 put(module, name, threads.time.monotonic)
         put(interruptions, "_interruption_in", lambda *_: None)  # a killed process unwinds, but must not clean up

@@ -212,6 +212,9 @@ class _Threading:
     def Thread(self, **arguments: Any) -> _Thread:
         return _Thread(self._world, **arguments)
 
+    def main_thread(self) -> None:
+        """No simulated thread runs signal handlers."""
+
     def get_ident(self) -> int:
         task = self._world.task
         return real_threading.get_ident() if task is None else task.ident  # finalizers also run between tasks

@@ -124,7 +124,7 @@ def cluster():
     with scripted() as made:
         threads = Threads(made.world)
         clocks = dict.fromkeys(("monotonic", "boottime"), threads.time.monotonic)
-        with mock.patch.multiple(locks, threading=threads.threading, **clocks):
+        with mock.patch.multiple(locks, threading=threads.threading, Event=threads.threading.Event, **clocks):
             yield made
 
 

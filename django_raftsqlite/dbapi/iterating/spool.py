@@ -6,7 +6,6 @@ import os
 import shutil
 import tempfile
 from collections import deque
-from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -14,6 +13,7 @@ import apsw
 import msgpack
 
 from ...common.disks import NO_SPACE_ERRNOS
+from ...common.interruptions import raise_if_interruption, suppress
 from ...exceptions import Error, OperationalError
 from ...node.disk_space import MAX_FLOOR_BYTES, SHARE
 from ...sqlite.entry import Row, pack
@@ -49,6 +49,7 @@ class Spool:
         try:
             self._write(data)
         except OSError as error:
+            raise_if_interruption(error)
             raise self._failure(error.strerror or str(error), full=error.errno in NO_SPACE_ERRNOS) from error
         return len(data)
 
@@ -80,6 +81,7 @@ class Spool:
                 data = os.pread(self._file.fileno(), *data)
             return list(msgpack.unpackb(data, use_list=False, unicode_errors="surrogatepass"))
         except (OSError, ValueError) as error:
+            raise_if_interruption(error)
             raise self._failure(f"they cannot be read back: {error}", full=False) from error
 
     def close(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -21,6 +21,7 @@ from ...backups.places import Place
 from ...backups.point_in_time import NEWEST, Kept, Target, replay, time_of, written
 from ...backups.restoring import TIMEOUT_SECONDS, fetch_backup
 from ...common.encryption import UnusableKey
+from ...common.properties import cached_property
 from ...common.wording import seconds
 from ...node.registry import hosted_status, open_node
 from ...node.status_types import NodeStatus

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from functools import cache, cached_property
+from functools import cache
 from typing import Any, NamedTuple
 
 from django.apps import apps
@@ -12,6 +12,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
 from ...common.interruptions import raise_if_interruption
+from ...common.properties import cached_property
 from ..skipping import listed
 from .history import History
 from .tables import Comparison

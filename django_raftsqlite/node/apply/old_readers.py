@@ -9,6 +9,7 @@ from math import inf
 from pathlib import Path
 
 from ...common.clock import monotonic
+from ...common.interruptions import Event
 from ...common.shortages import outlives_shortages, start_thread
 from ...sqlite.file.readers import ReaderPool
 from ...sqlite.text import shortened
@@ -56,7 +57,7 @@ class SnapshotWatch:
         self._every = every
         self._also = also
         self._warned_at: float | None = None
-        self._stop = threading.Event()
+        self._stop = Event()
         self._thread = threading.Thread(target=self._run, name=f"raftsqlite-snapshots {path.name}", daemon=True)
         self._checker: threading.Thread | None = None
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import apsw
 
-from ...common.interruptions import is_interruption, on_interruption
+from ...common.interruptions import Condition, is_interruption, on_interruption
 from ...sqlite.dry_run.locking import REPLAY
 from ...sqlite.dry_run.speculative import SpeculativeConnection
 from ...sqlite.entry import (
@@ -78,7 +78,7 @@ class WriterArbiter:
     def __init__(self, speculative: SpeculativeConnection) -> None:
         self._speculative = speculative
         self._mutex = threading.RLock()  # which knows its owner, also after an interruption
-        self._settled = threading.Condition(self._mutex)
+        self._settled = Condition(self._mutex)
         self._write_lock: WriteLock | None = None
         self._applying = False
         self._committing: list[Committing] = []

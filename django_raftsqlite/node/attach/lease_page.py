@@ -86,6 +86,7 @@ class PageWriter:
                     self._page, self.key = _map(self._folder), int.from_bytes(secrets.token_bytes(7))
                     self._write()
                 except OSError as error:
+                    raise_if_interruption(error)
                     if not self._warned:
                         logger.warning('reads at the level "current" must ask the leader for now: %s', error)
                     self._warned = True

@@ -6,12 +6,12 @@ A sum of 64 bits could overflow, so large counts are cut into groups of digits, 
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from django.core.exceptions import EmptyResultSet
 from django.db import models
 
+from ...common.properties import cached_property
 from ..shortcuts import Shortcut
 from ..translations import Sql, is_customized
 from . import decimals

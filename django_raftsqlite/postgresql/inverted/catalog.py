@@ -7,11 +7,12 @@ import json
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import astuple, dataclass
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
 
+from ...common.properties import cached_property
 from ...sqlite.determinism.stemmer import STEMMING_FUNCTIONS, stemmer_version
 from ...sqlite.service_tables import INVERTED
 from ...sqlite.text import quoted, renamed, tokens

@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, Final
 
 from ...common.clock import monotonic
-from ...common.interruptions import raise_if_interruption
+from ...common.interruptions import Event, raise_if_interruption
 from ...common.priority import MAX_WAIT_SECONDS, PRIORITY
 from ...common.shortages import start_thread
 from ...configuration import TEST
@@ -53,7 +53,7 @@ class Maintenance:
         # A writer that waits for a whole timeout can get a long statement interrupted.
         self._filer = Filer(node, node.config.timeout / 2, self._pause, self._yield_to_writers)
         self._mutex = threading.Lock()
-        self._closed = threading.Event()
+        self._closed = Event()
         self._thread: threading.Thread | None = None
         self._woken = False
         self._rested = self._counted = -inf

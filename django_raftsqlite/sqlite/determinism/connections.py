@@ -10,7 +10,6 @@ import stat
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,6 +19,7 @@ from ...common import files
 from ...common.clock import monotonic
 from ...common.file_locks import SQLITE_SHARED_BYTES, LockableFile
 from ...common.interruptions import raise_if_interruption
+from ...common.properties import cached_property
 from ...common.unhooked import UnhookedConnection
 from .. import forking
 from . import vfs

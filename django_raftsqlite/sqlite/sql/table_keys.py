@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from itertools import groupby, pairwise
 from operator import methodcaller
 from typing import Any, NamedTuple
 
 import apsw
 
+from ...common.properties import cached_property
 from ..entry import Row, SQLiteValue, pack
 from ..lock_modes import HASHED
 from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import random
 import subprocess
@@ -9,11 +10,15 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import apsw
 import pytest
+from django.utils import timezone
 
+from django_raftsqlite.common.properties import cached_property
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.sqlite import forking
 from django_raftsqlite.sqlite.determinism.connections import open_reader, open_writer
@@ -146,7 +151,6 @@ print(own.execute("SELECT i FROM t").fetchall(), own.pragma("integrity_check"))
 
 @pytest.mark.timeout(300)  # a busy machine takes long for sixty forks
 def test_children_forked_while_other_threads_run_sql_are_not_stuck(path: Path) -> None:
-    """The mutex of SQLite's memory statistics is held most of the time by somebody; so there are none."""
     rng = random.Random(choose_seed())
     readers = [open_reader(path, ()) for _ in range(2)]
     writer = open_writer(path, ())
@@ -156,11 +160,7 @@ def test_children_forked_while_other_threads_run_sql_are_not_stuck(path: Path) -
         writer.execute("DELETE FROM t WHERE i < (SELECT max(i) - 100 FROM t)")
 
     def check() -> None:
-        try:
-            reader = open_reader(path, ())
-        except OperationalError as error:  # one fork in thousands: an error, but no hang
-            assert "forked while another thread" in str(error)
-            return
+        reader = open_reader(path, ())
         assert reader.execute("SELECT count(*) FROM t").fetchone() is not None
         reader.close()
 
@@ -180,11 +180,7 @@ def test_children_forked_while_other_threads_open_and_close_are_not_stuck(path: 
     rng = random.Random(choose_seed())
 
     def check() -> None:
-        try:
-            reader = open_reader(path, ())
-        except OperationalError as error:
-            assert "forked while another thread" in str(error)
-            return
+        reader = open_reader(path, ())
         reader.execute("SELECT count(*) FROM t").fetchall()
         reader.close()
 
@@ -194,22 +190,66 @@ def test_children_forked_while_other_threads_open_and_close_are_not_stuck(path: 
             in_child(check)
 
 
-def test_a_child_that_inherited_a_mutex_says_so_in_place_of_hanging(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    never = threading.Event()
+@contextmanager
+def held_by_another_thread(take, leave):
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(take).result()
+        try:
+            yield
+        finally:
+            thread.submit(leave).result()
 
-    class Stuck:
-        def __init__(self, _name: str) -> None:
-            never.wait()
 
+def test_a_child_uses_sqlite_although_a_thread_of_its_parent_held_every_global_mutex(path: Path) -> None:
     def check() -> None:
-        with pytest.raises(OperationalError, match="forked while another thread"):
-            open_reader(path, ())
+        assert open_reader(path, ()).execute("SELECT count(*), length(randomblob(8)) FROM t").get == (1, 8)
 
-    monkeypatch.setattr(forking, "MUTEX_TIMEOUT_SECONDS", 0.1)
-    monkeypatch.setattr(forking, "UnhookedConnection", Stuck)
-    in_child(check)
+    takes, leaves = zip(*forking._mutexes, strict=True)
+    gc.collect()  # no connection may be closed meanwhile
+    with held_by_another_thread(lambda: [take() for take in takes], lambda: [leave() for leave in leaves]):
+        child = Child(check)
+    child.join(10)
+
+
+def test_a_child_computes_a_cached_property_that_a_thread_of_its_parent_was_computing() -> None:
+    parent, began, enough = os.getpid(), threading.Event(), threading.Event()
+
+    class Query:
+        @cached_property
+        def plan(self) -> bool:
+            began.set()
+            return os.getpid() != parent or enough.wait(30)
+
+    with Threads(lambda: Query().plan):
+        assert began.wait(30)
+        child = Child(lambda: Query().plan)
+        enough.set()
+    child.join(10)
+
+
+def test_a_child_learns_the_time_zone_although_a_thread_of_its_parent_was_asking() -> None:
+    import django_raftsqlite.base  # noqa: F401
+
+    (lock,) = (each for each in vars(timezone._active).values() if isinstance(each, type(threading.RLock())))
+    with held_by_another_thread(lock.acquire, lock.release):
+        child = Child(timezone.get_current_timezone)
+    child.join(10)
+
+
+def test_a_signal_during_a_fork_keeps_no_thread_of_the_parent_from_opening() -> None:
+    code = """
+import os, signal, sys, threading
+from django_raftsqlite.sqlite import forking
+def interrupt(frame, event, _):
+    if event == "call" and frame.f_code is forking._after_in_parent.__code__:
+        signal.raise_signal(signal.SIGINT)
+sys.setprofile(interrupt)
+if not os.fork():
+    os._exit(0)
+threading.Thread(target=lambda: print(forking.opening.acquire(blocking=False))).start()
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, "KeyboardInterrupt" in done.stderr) == ("True\n", True), done.stderr
 
 
 def test_a_fork_does_not_wait_for_ever_for_a_thread_that_opens(monkeypatch: pytest.MonkeyPatch) -> None:
