@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from .checks.certificates import SOON
 from .checks.coverage import uncovered
 from .checks.node import BACKUP_AGE_SECONDS, CLOCKS_APART_SECONDS
+from .common.encryption import FIND_KEY
 from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
 from .configuration.purposes import only_caches
@@ -160,6 +161,8 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         yield from _of_archive(archive, status.get("last_backup"))
         yield from _of_storage(archive, status["leader"])
         yield from _of_keys(archive.get("keys") or {})
+        for address, files in (archive.get("unopened") or {}).items():
+            yield Finding(f"{address} cannot open some kept files: {'; '.join(files)}. {FIND_KEY}")
         yield from _of_drills(archive.get("drills") or {}, now)
     if applying := status.get("applying"):
         what = applying["statement"] or "a transaction"

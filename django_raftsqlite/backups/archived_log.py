@@ -1,22 +1,27 @@
-"""Reads and prunes the archive of a database's Raft log."""
+"""Reads and prunes the archive of a database's Raft log, and finds the kept files whose key is missing."""
 
 from __future__ import annotations
 
 import logging
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
+from functools import cache
+from itertools import dropwhile, pairwise
 from math import inf
 from typing import NamedTuple
 
 from ..common.clock import monotonic
 from ..common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
 from ..node.api import ArchiveConfig
+from ..node.log.archive_keys import TURNED_OFF, holds_encrypted, marks_of
 from ..node.log.archive_segments import (
     BLOCK_BITS,
     BadSegment,
     LogEntry,
     SegmentName,
+    archives_in,
     decode_digests,
     decode_segment,
     folder_of,
@@ -24,6 +29,7 @@ from ..node.log.archive_segments import (
 )
 from ..sqlite.entry import ItemKind, decode_entry
 from ..sqlite.replay.aborts import Abort, aborts_in
+from .keeping import find_backups
 from .manifest import Manifest
 from .ownership import Left, Owner, OwnerDescription
 from .places import Place
@@ -267,6 +273,50 @@ def _overlaps(names: Iterable[SegmentName]) -> dict[SegmentName, list[SegmentNam
             found.setdefault(other, []).append(name)
         reaching.append(name)
     return found
+
+
+def unopened(place: Place, key: KeyFile, current: str | None, samples: int = 256) -> list[str]:
+    """Describe each backup, and each series of segments, that ``key`` cannot open. Raises PlaceError.
+
+    ``current`` names the database's archive. Its predecessors' files count, but not those of a site that has taken
+    backups beside it. Of the segments that 0.9.0 wrote, without marks of their keys, only ``samples`` are tried.
+    """
+    try:
+        keys, names = (key := key.loaded()).public_keys(), place.names()
+    except UnusableKey:  # it opens nothing
+        return unopened(place, NO_KEY, current, samples)
+    manifests = [each.manifest for each in find_backups(place) if each.manifest is not None]
+    own = {each.origin for each in manifests if current is not None and each.archive == current}
+    others = {each.origin for each in dropwhile(lambda each: each.origin not in own, manifests)} - own
+    closed = [each for each in manifests if each.key not in (None, *keys)]
+    found = [f"{each.file} needs the key {each.key}" for each in closed if each.origin not in others]
+    for archive in archives_in(place) if TURNED_OFF in names or holds_encrypted(place, names) else ():
+        if not any(each.archive == archive.hex() and each.origin in others for each in manifests):
+            found += _unopened_segments(place, archive, marks_of(names, archive), key, samples)
+    return found
+
+
+def _unopened_segments(place: Place, archive: bytes, marks: dict[int, str], key: KeyFile, most: int) -> Iterator[str]:
+    """Try the segments at the ends and around each mark, and search between two that differ. There may be 100,000."""
+    names = Log(place, archive.hex()).segments()
+
+    @cache
+    def opens(number: int) -> bool:
+        with suppress(UnusableKey), place.open(names[number].path(archive)) as file:
+            return key.decrypted(file.read(4096), "") is not None  # the header is enough
+        return False
+
+    marked = [*(bisect_left(names, index, key=lambda name: name.first) for index in marks), len(names)]
+    tried = {*range(0, marked[0], marked[0] // most + 1), *marked, *(each - 1 for each in marked)} - {-1, len(names)}
+    starts = sorted(tried)[:1]
+    for low, high in pairwise(sorted(tried)):
+        if opens(low) != opens(high):
+            starts.append(bisect_left(range(high), True, low, key=lambda each: opens(each) != opens(starts[-1])))
+    for start, end in pairwise([*starts, len(names)]):
+        if not opens(start):
+            first, last = names[start].first, names[end - 1].last
+            needed = ["another key", *(f"the key {each}" for index, each in marks.items() if index <= first)][-1]
+            yield f"the segments {first} to {last} in {folder_of(archive)} need {needed}"
 
 
 def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner, key: KeyFile = NO_KEY) -> int:

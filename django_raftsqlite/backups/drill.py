@@ -12,13 +12,13 @@ from pathlib import Path
 
 from ..common import files, wording
 from ..common.clock import monotonic
-from ..common.encryption import NO_KEY, KeyFile
+from ..common.encryption import FIND_KEY, NO_KEY, KeyFile
 from ..common.temporary import locked_folder
 from ..node.api import NodeConfig
 from ..node.log.archive_watch import drill_note, read_drills
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.tables import State, load_state
-from .archived_log import Log, upload_seconds
+from .archived_log import Log, unopened, upload_seconds
 from .exporting import export
 from .keeping import choose, find_backups
 from .manifest import SUFFIX, Manifest
@@ -55,6 +55,9 @@ class Drill:
     def run(self, max_age: timedelta) -> Passed:
         """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
         with restore_errors(), self._scratch() as folder:
+            for place in {str(each): each for each in (self.place, self.archive) if each}.values():
+                if lost := unopened(place, self.key.loaded(), self.owner.archive, samples=2**63):
+                    raise RestoreFailed(f"some files in {place} cannot be opened: {'; '.join(lost)}. {FIND_KEY}")
             names, found = set(self.place.names()), find_backups(self.place)
             newest = choose(found, self.place, self.owner, None)
             self._check_age(newest, max_age)

@@ -60,17 +60,20 @@ class Folder:
         return str(self._path)
 
     def names(self, folder: str = "", behind: str = "") -> list[str]:
-        found = [path.name for path in self._list(folder) if path.is_file() and not path.name.endswith(".part")]
-        return [name for name in found if name > behind]
+        found = filter(os.path.isfile, self._list(folder))  # Path.is_file() fails on another user's link in /tmp
+        return [path.name for path in found if path.name > behind and not path.name.endswith(".part")]
 
     def folders(self, folder: str = "") -> list[str]:
         return [path.name for path in self._list(folder) if path.is_dir()]
+
+    def siblings(self) -> list[Place]:
+        return []
 
     def _list(self, folder: str) -> list[Path]:
         with _place_errors(f"{self._path / folder} cannot be read"):
             try:
                 return sorted((self._path / folder).iterdir())
-            except FileNotFoundError:
+            except (FileNotFoundError, NotADirectoryError):
                 return []
 
     def open(self, name: str) -> io.BufferedIOBase:
@@ -122,7 +125,7 @@ class StoragePlace:
     """A :class:`Place` in a Django storage, below ``prefix``. A file counts as durable once it is saved there."""
 
     def __init__(self, storage: Storage, prefix: str, label: str) -> None:
-        self._store = store_of(storage)
+        self._given, self._store = storage, store_of(storage)
         self._storage = self._store.storage
         self._prefix = prefix.strip("/")
         self._label = label
@@ -142,6 +145,10 @@ class StoragePlace:
 
     def folders(self, folder: str = "") -> list[str]:
         return self._list(folder, self._store.folders)
+
+    def siblings(self) -> list[Place]:
+        prefixes = {f"raftsqlite/{name}" for name in StoragePlace(self._given, "raftsqlite", self._label).folders()}
+        return [StoragePlace(self._given, prefix, self._label) for prefix in prefixes - {self._prefix}]
 
     def _list(self, folder: str, names: Callable[[str], list[str]]) -> list[str]:
         path = self._name(folder)

@@ -21,12 +21,13 @@ import apsw
 from .. import __version__
 from ..common import files
 from ..common.clock import monotonic
-from ..common.encryption import OPTION, Undecryptable, UnusableKey
+from ..common.encryption import OPTION, KeyFile, Undecryptable, UnusableKey
 from ..common.temporary import SCRATCH, abandoned, locked_folder, mark_in_use
 from ..exceptions import Error, LeaseTimeout, NotSupportedError, Unavailable
 from ..node.api import NodeConfig
 from ..node.disk_space import MAX_FLOOR_BYTES, SHARE
 from ..node.integrity.suspect import SuspectMarker
+from ..node.log.archive_keys import NOTE, TURNED_OFF, require_plain
 from ..node.registry import open_node
 from ..node.telemetry.measures import LAST_BACKUP
 from ..signals import send_backup_finished
@@ -101,18 +102,22 @@ class _BackupRun:
     def take(self) -> Manifest:
         identity = secrets.token_hex(16)
         try:
-            self.config.backup_key.public_keys()  # fails before the long steps
+            key = self.config.backup_key.loaded()  # fails before the long steps
             problem = self._claim(identity)
             if problem is not None:
                 self._catch_up()
             elif self.config.archive is not None:
                 self._wait_for_archive()
+            if not key:
+                self._require_plain()
+            elif TURNED_OFF in self.place.names():
+                self.place.delete(TURNED_OFF)
             self._remove_unfinished()
             with scratch_folder(self.config) as folder:
                 copy = folder / "copy.sqlite3"
                 manifest = self._copy(copy, identity)
                 kept, manifest = self._compressed(copy, manifest) if self.compress else (copy, manifest)
-                kept, manifest = self._encrypted(kept, manifest)
+                kept, manifest = self._encrypted(kept, manifest, key) if key else (kept, manifest)
                 if problem is not None:
                     manifest = replace(manifest, database=None)  # the database may never record this backup
                 with self._noted(manifest):
@@ -156,14 +161,17 @@ class _BackupRun:
             sha256, size = digest_of(file)
         return packed, replace(manifest, sha256=sha256, size=size)
 
-    def _encrypted(self, plain: Path, manifest: Manifest) -> tuple[Path, Manifest]:
-        """Replace a file by an encrypted one, if there is a key. Storages may seek, so a pipe would not do."""
-        key, kept = self.config.backup_key, plain.with_suffix(".age")
-        if not key:
-            archive = self.config.archive and open_node(self.config).status()["archive"]
-            if archive and any(archive["keys"].values()):
-                raise BackupFailed(f"the cluster encrypts its backups, but this process lacks {OPTION}: set it")
-            return plain, manifest
+    def _require_plain(self) -> None:
+        """Refuse a plain backup if the site or the place has encrypted ones."""
+        if _member_has_key(config := self.config):
+            raise BackupFailed(f"the cluster encrypts its backups, but this process lacks {OPTION}: set it")
+        if (config.folder / NOTE).exists():
+            require_plain(config.archive.open() if config.archive else self.place, remembered=True)
+        require_plain(self.place, thorough=isinstance(self.place, StoragePlace))
+
+    def _encrypted(self, plain: Path, manifest: Manifest, key: KeyFile) -> tuple[Path, Manifest]:
+        """Replace a file by an encrypted one. Storages may seek, so a pipe would not do."""
+        kept = plain.with_suffix(".age")
         keep_reserve(self.config, manifest.size)
         with (
             self._writing("encrypting", manifest.size) as advance,
@@ -306,6 +314,21 @@ class _BackupRun:
                 with suppress(PlaceError):
                     place.delete(name)
             raise
+
+
+def stop_encrypting(config: NodeConfig, place: Place) -> None:
+    """Let ``place`` and the archive take plain files, until a machine with a key writes there. Raises PlaceError."""
+    if config.backup_key or _member_has_key(config):
+        raise BackupFailed(f"nothing was changed: first remove {OPTION} on all machines, and restart them")
+    for each in (place, config.archive.open() if config.archive else place):
+        if TURNED_OFF not in each.names():
+            each.write(TURNED_OFF, io.BytesIO(b"\n"), lambda _: None)
+    (config.folder / NOTE).unlink(missing_ok=True)
+
+
+def _member_has_key(config: NodeConfig) -> bool:
+    archive = config.archive and open_node(config).status()["archive"]
+    return bool(archive and any(archive["keys"].values()))
 
 
 def _compress(source: Path, target: Path, advance: Callable[[int], object]) -> None:

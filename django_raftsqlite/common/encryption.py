@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from .files import text_of
 MAGIC = b"age-encryption.org/"
 OPTION = 'OPTIONS["archive"]["key"]'
 LARGEST_KEY_FILE = 1024 * 1024
+FIND_KEY = f"Add each key to the file that {OPTION} names. If one is lost for good, remove what needs it."
 
 _END_OF_HEADER = re.compile(rb"\n--- [A-Za-z0-9+/]{43}\n.{16}", re.DOTALL)  # its MAC, and the payload's nonce
 
@@ -37,13 +38,29 @@ class Undecryptable(ValueError):
 class KeyFile:
     """A file of age identities, or none. The first one encrypts, and all of them decrypt.
 
-    Each use reads the file again, so a rotation needs no restart. Any thread may use it. Raises UnusableKey.
+    Each use reads the file again, so a rotation needs no restart. That may block, so the loop thread never uses it.
+    ``text`` is the content of a file that is not read again. Raises UnusableKey.
     """
 
     path: Path | None = None
+    text: str | None = field(default=None, repr=False)
 
     def __bool__(self) -> bool:
         return self.path is not None
+
+    def loaded(self, *, once: bool = False) -> KeyFile:
+        """Return the keys as they are now. The file may be a pipe only if it is read just this ``once``."""
+        if self.path is None or self.text is not None:
+            return self
+        try:
+            if not once and self.path.exists() and not self.path.is_file():
+                raise self._unusable("is not a regular file")
+            with self.path.open("rb") as file:
+                loaded = KeyFile(self.path, text_of(file.read(LARGEST_KEY_FILE)))
+        except (OSError, ValueError) as error:  # the text of a decoding error quotes the file
+            raise self._unusable(f"cannot be read: {getattr(error, 'strerror', 'it is not text')}") from None
+        loaded.public_keys()
+        return loaded
 
     def public_keys(self) -> list[str]:
         """Return the public key of each identity."""
@@ -90,28 +107,26 @@ class KeyFile:
 
     def _lacks(self, problem: str) -> UnusableKey:
         if not self:
-            return UnusableKey(f"{problem}. Name the key's file in {OPTION}, or give --key to raft restore or drill")
+            return UnusableKey(
+                f"{problem}. Name the key's file in {OPTION}, or give --key to drill or restore --into"
+            )
         return UnusableKey(f"{problem}. Add that key to {self.path}, which has only {', '.join(self.public_keys())}")
+
+    def _unusable(self, problem: str) -> UnusableKey:
+        return UnusableKey(f"the backup key {self.path} {problem}. Put your copy there, as age-keygen wrote it")
 
     def _identities(self) -> list[Any]:
         if self.path is None:
             return []
         pyrage, found = _pyrage(), []
-        what, advice = f"the backup key {self.path}", "Put your copy of the key there, as age-keygen wrote it"
-        try:
-            with self.path.open("rb") as file:
-                lines = text_of(file.read(LARGEST_KEY_FILE)).splitlines()
-        except (OSError, ValueError) as error:  # the text of a decoding error quotes the file
-            reason = getattr(error, "strerror", "it is not text")
-            raise UnusableKey(f"{what} cannot be read: {reason}. {advice}") from None
-        for number, line in enumerate(map(str.strip, lines), 1):
+        for number, line in enumerate(map(str.strip, (self.loaded().text or "").splitlines()), 1):
             if line and not line.startswith("#"):
                 try:
                     found.append(pyrage.x25519.Identity.from_str(line))
                 except pyrage.IdentityError:
-                    raise UnusableKey(f"line {number} of {what} is no valid AGE-SECRET-KEY-1. {advice}") from None
+                    raise self._unusable(f"has no valid AGE-SECRET-KEY-1 in line {number}") from None
         if not found:
-            raise UnusableKey(f"{what} is empty. {advice}")
+            raise self._unusable("is empty")
         return found
 
 

@@ -23,7 +23,7 @@ from ..signals import Sender
 from . import sql, values
 from .archive import read_archive, read_backup_key
 from .environment import environment_variable, is_hosting_command, is_short_lived, merge_environment
-from .following import Databases, complete, follow, read_follows
+from .following import Databases, complete, follow, read_follows, site_key
 from .given import Given, Problem
 from .members import LOCALHOST, read_discovery, read_join, read_learner, read_members
 from .paths import read_mode, read_name
@@ -63,7 +63,8 @@ def configure(
     configuration = _read(given, databases)
     if given.problems:
         raise ImproperlyConfigured(str(given.problems[0]))
-    return configuration
+    key = NO_KEY if settings_dict.get(TEST) else configuration.node.backup_key or site_key(databases)
+    return replace(configuration, node=replace(configuration.node, backup_key=key))
 
 
 def find_problems(alias: str, settings_dict: MutableMapping[str, Any]) -> list[Problem]:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from django.conf import settings
 
+from ..backups.archived_log import unopened
 from ..backups.places import OpenStorage
 from ..common.encryption import NO_KEY, KeyFile
 from ..common.wording import kind, listed, suggest
@@ -51,7 +52,7 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         where, fault = '["hold"]', f"is {hold!r}."
         advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
-        return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold)
+        return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold, unopened)
     given.problem("E005", f'["OPTIONS"]["archive"]{where}', fault, advice)
     return None
 

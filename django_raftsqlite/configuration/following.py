@@ -17,10 +17,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from ..common.addresses import split_address
+from ..common.encryption import NO_KEY, KeyFile
 from ..common.wording import listed
 from ..node.api import Named, NodeConfig
 from ..node.registry import hosted_status, open_node
 from ..node.status_types import NodeStatus
+from .archive import read_backup_key
 from .environment import merge_environment
 from .given import Given
 from .members import LOCALHOST
@@ -138,6 +140,13 @@ def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, data
             f"Write a number that is larger than the distance between the ports of {follows!r}.",
         )
     return replace(node, peers=(), learner=first.learner, discovery=FirstGroup(follows, offset, first))
+
+
+def site_key(databases: Databases | None = None) -> KeyFile:
+    """Return the first backup key in DATABASES, which also serves the databases that name none."""
+    databases = connections.settings if databases is None else databases
+    keys = (read_backup_key(Given(alias, {"OPTIONS": _options(alias, databases)})) for alias in databases)
+    return next(filter(None, keys), NO_KEY)
 
 
 def _read_offset(given: Given, follows: str, databases: Databases) -> int:

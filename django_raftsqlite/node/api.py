@@ -51,6 +51,9 @@ class ArchiveStore(Protocol):
     def folders(self, folder: str = "") -> list[str]:
         """Return the names of a folder's subfolders; an empty list if the folder is missing."""
 
+    def siblings(self) -> Sequence[ArchiveStore]:
+        """Return the stores of the other databases in the same storage."""
+
     def open(self, name: str) -> BufferedIOBase:
         """Open a file for reading."""
 
@@ -69,12 +72,13 @@ class ArchiveConfig:
     """The settings of the archive, a copy of the Raft log that is kept outside the cluster.
 
     ``open`` returns the store. Committed entries are uploaded every ``interval`` seconds. While uploads fail, the
-    node keeps up to ``hold`` bytes of the log beyond the usual limit.
+    node keeps up to ``hold`` bytes of the log beyond the usual limit. ``unopened`` finds files whose key is missing.
     """
 
     open: Callable[[], ArchiveStore]
     interval: float
     hold: int
+    unopened: Callable[[ArchiveStore, KeyFile, str | None], list[str]] = field(default=lambda *_: [], compare=False)
 
 
 class Named(NamedTuple):

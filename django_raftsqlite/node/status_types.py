@@ -186,6 +186,7 @@ class ArchiveStatus(TypedDict):
     has the error of each member that cannot read the leader's archive, and ``unset`` lists the members that have no
     archive. A drill is a trial restore; ``drills`` has the Unix time of the last one that "passed", "failed" or was
     "skipped". ``keys`` has each member's public backup keys, of which the first encrypts, or the error of their file.
+    ``unopened`` describes the kept files that a member's keys cannot open; for other members, only the first.
     """
 
     name: str | None
@@ -200,6 +201,7 @@ class ArchiveStatus(TypedDict):
     unset: list[str]
     drills: dict[str, float]
     keys: dict[str, list[str] | str]
+    unopened: dict[str, list[str]]
 
 
 class CertificateStatus(TypedDict):

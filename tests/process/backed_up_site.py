@@ -6,6 +6,8 @@ import json
 import os
 import subprocess
 import sys
+import zlib
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +110,17 @@ ALONE = "del DATABASES['cache'], DATABASES['files'], CACHES; STORAGES['default']
 def directory(path: Path) -> dict[str, Any]:
     """Return the entry of STORAGES for a directory."""
     return {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": str(path)}}
+
+
+def readable(folder: Path, word: bytes) -> set[Path]:
+    """Return the files in which somebody without a key finds the word, also if they are compressed and cut off."""
+    found = set()
+    for path in folder.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            data = path.read_bytes()
+            if word in (zlib.decompressobj(wbits=31).decompress(data) if data[:2] == b"\x1f\x8b" else data):
+                found.add(path)
+    return found
 
 
 class Site:

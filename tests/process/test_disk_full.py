@@ -14,9 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from django_raftsqlite.common.encryption import new_key
 from tests.support.history import check_lists, report
 from tests.support.marks import soak
+from tests.support.nodes import eventually
 
+from .backed_up_site import ALONE, Site, directory, readable
 from .chaos import Chaos
 from .cluster import Cluster, ClusterNode, RemoteError, check_files, until_accepted, wait_until
 from .conftest import NewCluster
@@ -258,3 +261,24 @@ def test_transactions_fit_one_order_while_a_disk_fills_up_and_is_emptied(
     anomalies = check_lists([*history, *final]) + check_money(cluster, history)
     assert not anomalies, report(anomalies)
     check_files(cluster.nodes)
+
+
+def test_a_full_storage_gets_no_plain_rows_and_its_cut_files_do_not_count_as_lost(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text(new_key())
+    disk, settings = SmallDisk(tmp_path / "kept"), f"{ALONE}OPTIONS['archive']['key'] = '{tmp_path}/key'"
+    try:
+        with Site(tmp_path / "site", directory(disk.folder), settings) as site:
+            site("migrate()")
+            site.raft("backup")
+            disk.fill()
+            (tmp_path / "key").write_text(new_key() + (tmp_path / "key").read_text())
+            site("Customer.objects.create(name='MARKER')")
+            assert "No space left" in site.raft("backup", status=1)
+            eventually(lambda: "No space left" in site.raft("status"), "the status names the cause")
+            assert "cannot open" not in site.raft("backups")
+            disk.make_room()
+            eventually(lambda: site("node_status()['archive']['behind']") == 0, "the archive catches up")
+            site.raft("drill")
+        assert not readable(disk.folder, b"MARKER")
+    finally:
+        disk.unmount()

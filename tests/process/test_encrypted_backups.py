@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import gzip
+import json
+import os
 import re
 import shutil
 import subprocess
+import threading
 
 import pytest
 
-from django_raftsqlite.common.encryption import MAGIC, KeyFile, new_key
+from django_raftsqlite.common.encryption import MAGIC, OPTION, KeyFile, new_key
+from tests.support.nodes import eventually
 from tests.support.object_stores import s3
-from tests.support.pages import DOCS
+from tests.support.pages import DOCS, blocks, commands
 
-from .backed_up_site import Site, directory
+from .backed_up_site import ALONE, Site, directory, readable
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -37,9 +40,11 @@ def fill(running):
 
 
 def with_marker(folder):
-    files = {path: path.read_bytes() for path in (folder / "kept").rglob("*") if path.is_file()}
-    plain = {path: gzip.decompress(data) if data[:2] == b"\x1f\x8b" else data for path, data in files.items()}
-    return {path for path, data in plain.items() if b"MARKER" in data}
+    return readable(folder / "kept", b"MARKER")
+
+
+def problem(running):
+    return eventually(lambda: running("node_status()['archive']['problem']"), "the archive has a problem")
 
 
 @pytest.fixture(scope="module")
@@ -66,12 +71,181 @@ def test_no_row_and_no_upload_is_readable_in_the_storage(left):
 
 
 @pytest.mark.skipif(not (shutil.which("age") and shutil.which("sqlite3")), reason="age or sqlite3 is not installed")
-def test_the_standard_tools_open_a_backup_as_the_manual_says(left):
-    shutil.copy(*left.glob("kept/raftsqlite/default/*.age"), left)
-    script = re.search(r"^age -d[^`]+", (DOCS / "backup.md").read_text(), re.M)[0]
-    script += "sqlite3 copy.sqlite3 'SELECT name FROM store_customer'; age-keygen -o new; age-keygen -y new"
-    said = subprocess.check_output(["sh", "-ec", script], cwd=left, text=True)
-    assert said.split() == ["ok", "MARKER-1", *KeyFile(left / "new").public_keys()]
+def test_the_manuals_commands_work_with_a_key_a_watch_and_several_backups(tmp_path):
+    def shell(script, folder):
+        return subprocess.run(["sh", "-c", script], cwd=folder, capture_output=True, text=True, input="", check=False)
+
+    def run(words):
+        """Run a command as printed, but for this site's paths, times and names, and the answer to its question."""
+        line = " ".join(here.get(word, word) for word in words[words.index("raft") + 1 :])
+        running.raft(line + " --yes" * (line.startswith(("restore", "load")) and "--into" not in line))
+
+    subprocess.run(["age-keygen", "-o", tmp_path / KEY], check=True, capture_output=True)
+    home, srv, kept = tmp_path / "site", tmp_path / "srv", tmp_path / "kept/raftsqlite/default"
+    srv.mkdir()
+    with site(tmp_path, "site") as running:
+        watch = "Watch('Customer').database_forwards('store', editor, None, Customer._meta)"
+        running("from django_raftsqlite.changes import Watch", "migrate()")
+        running(f"with connection.schema_editor() as editor: {watch}", "order('MARKER-0', 'z.jpg')")
+        running.raft("backup --compress")
+        order = running(
+            "order('MARKER-1', 'a.jpg')", "time.sleep(1)", "Order.objects.last().pk"
+        )  # names count seconds
+        running.raft(NIGHTLY)
+        moment, index = running("archived()", "now(), node_status()['applied_index']")
+        here = dict.fromkeys(["2026-11-20T14:03:00Z", "2026-11-20 14:03 UTC", "10 min ago"], moment)
+        here |= {"/srv/backups": str(srv), "/var/tmp": str(srv), "/var/tmp/mine.sqlite3": str(srv / "mine.sqlite3")}
+        here |= {"shop.Order": "store.Order", "4711": str(order), "4712": "", "81233": str(index)}
+
+        (script,) = (each for each in blocks("backup.md", "") if each.startswith("age "))
+        (downloaded := tmp_path / "downloaded").mkdir()
+        shutil.copy(tmp_path / KEY, downloaded)
+        assert (done := shell(script, downloaded)).returncode and not done.stdout
+        shutil.copytree(kept, downloaded, dirs_exist_ok=True)
+        assert shell(script, downloaded).stdout == "ok\n"
+        assert shell("sqlite3 copy.sqlite3 'SELECT max(name) FROM store_customer'", downloaded).stdout == "MARKER-1\n"
+        (downloaded / KEY).write_text(new_key())
+        assert (done := shell(script, downloaded)).returncode and not done.stdout
+
+        runbook = [each for each in commands("runbook.md") if {"backup", "backups", "restore", "rows"} & {*each[2:3]}]
+        for words in [each for each in commands("backup.md") if each[0] == "manage.py"] + runbook:
+            if words[2] == "rows":
+                running("cancel('MARKER-1')", "archived()")
+            here |= {word: str(min(srv.glob("default-*.age"))) for word in words if "/default-2026" in word}
+            here |= {word: str(srv / word[9:]) for word in words if word.startswith("/var/tmp/")}
+            (home / "past.sqlite3").unlink(missing_ok=True)
+            run(words)
+            assert running("photos()") == {name: f"of {name}" for name in ("MARKER-0", "MARKER-1")}, words
+        decrypt = re.search(r"`(age -d[^`]+)`", (DOCS / "runbook.md").read_text())[1]
+        shutil.copy(tmp_path / KEY, srv)
+        assert shell(f"{decrypt} && sqlite3 one.sqlite3 'PRAGMA quick_check'", srv).stdout == "ok\n"
+
+        for words in commands("moving.md"):
+            if words[2:3] in (["backup"], ["restore"]):
+                run(words)
+    query = "SELECT count(*) FROM store_customer; SELECT count(*) FROM sqlite_master WHERE type = 'trigger'"
+    assert shell(f'sqlite3 plain.sqlite3 "{query}"', home).stdout.split() == ["2", "0"]
+    assert not with_marker(tmp_path)
+
+
+@pytest.mark.parametrize("left_over", ["all", "segments of 0.9.0", "backups", "another database"])
+def test_a_new_site_without_the_key_stores_nothing_plain(left, left_over):
+    gone = {"all": [], "segments of 0.9.0": ["*/key-*", "*/*.age*"], "backups": ["*/key-*", "*/log/*/*/*"]}
+    for pattern in gone.get(left_over, ["default/key-*", "default/*.age*", "default/log/*/*/*"]):
+        for path in (left / "kept/raftsqlite").glob(pattern):
+            path.unlink()
+    with Site(left / "new", directory(left / "kept"), ALONE) as new:
+        assert "--stop-encrypting" in new.raft(f"restore --key {left / KEY}", status=1)
+        new("migrate()", "Customer.objects.create(name='MARKER')")
+        assert "--stop-encrypting" in new.raft("backup", status=1)
+        assert OPTION in problem(new) and OPTION in new.raft("status")
+    assert not with_marker(left)
+
+
+def test_encrypted_rows_are_not_restored_into_a_site_with_another_plain_storage(left):
+    with Site(left / "new", directory(left / "elsewhere")) as new:
+        restore = f"restore {left / 'kept'} --key {left / KEY}"
+        assert OPTION in new.raft(restore, status=1)
+        new.raft("backup --stop-encrypting")
+        new.raft(restore)
+
+
+def test_an_independent_database_takes_the_key_of_the_site(tmp_path):
+    (tmp_path / KEY).write_text(new_key())
+    second = "DATABASES['b'] = {**DATABASES['default'], 'NAME': 'b', 'OPTIONS': {'archive': {'storage': 'backups'}}}"
+    with site(tmp_path, "site", ALONE + second) as running:
+        running("call_command('migrate', run_syncdb=True, database='b', verbosity=0)")
+        running("Customer.objects.using('b').create(name='MARKER')")
+        assert "It is encrypted" in running.raft("backup --database b")
+    assert not with_marker(tmp_path)
+
+
+def test_two_sites_with_their_own_keys_share_a_storage_without_a_warning(tmp_path):
+    for name in (KEY, "other.key"):
+        (tmp_path / name).write_text(new_key())
+    other = f"{ALONE}OPTIONS['archive']['key'] = '{tmp_path}/other.key'"
+    with site(tmp_path, "one", ALONE) as one, site(tmp_path, "two", other) as two:
+        for running in (one, two, one):
+            running("migrate()")
+            running.raft("backup")
+        for running in (one, two):
+            assert "cannot open" not in running.raft("backups")
+            running.raft("drill")
+
+
+def test_only_the_command_turns_encryption_off_and_a_key_turns_it_on_again(tmp_path):
+    (tmp_path / KEY).write_text(new_key())
+    with site(tmp_path, "site") as running:
+        fill(running)
+        assert "first remove" in running.raft("backup --stop-encrypting", status=1)
+    with Site(tmp_path / "site", directory(tmp_path / "elsewhere")) as running:  # only the node remembers
+        running("order('MARKER-3', 'c.jpg')")
+        assert "--stop-encrypting" in problem(running)
+        for place in ("", tmp_path, "file.sqlite3"):
+            assert "--stop-encrypting" in running.raft(f"backup {place}", status=1)
+    assert not readable(tmp_path / "elsewhere", b"MARKER")
+    with Site(tmp_path / "site", directory(tmp_path / "kept")) as running:
+        running.raft("backup --stop-encrypting")
+        running("order('MARKER-4', 'd.jpg')", "archived()")
+        running.raft("backup file.sqlite3")
+        running.raft("restore --into plain.sqlite3")
+        assert b"MARKER-4" in (tmp_path / "site/plain.sqlite3").read_bytes()
+        assert ".sqlite3.gz.age needs the key age1" in running.raft("backups")
+    with site(tmp_path, "site") as running:
+        running("order('MARKER-5', 'e.jpg')", "archived()")
+        running.raft("drill")
+    with Site(tmp_path / "new", directory(tmp_path / "kept")) as new:
+        new.raft(f"restore --key {tmp_path / KEY}", status=1)
+    assert not readable(tmp_path / "kept", b"MARKER-5")
+
+
+def test_raft_init_turns_encryption_on_but_cannot_turn_it_off(tmp_path):
+    def deployed(option):
+        """Return the site with the archive that raft init gives its machine, whose /etc is the folder itself."""
+        with Site(tmp_path / "laptop", storage, project) as laptop:
+            laptop.raft(f"init 127.0.0.1 --name shop --archive backups --dir {tmp_path}/machines {option}")
+        text = (tmp_path / "machines/127.0.0.1/member.env").read_text().replace("/etc/shop", f"{tmp_path}/machines")
+        archive = json.loads(re.search("RAFTSQLITE_DEFAULT='(.*)'", text)[1])["OPTIONS"]["archive"]
+        return Site(tmp_path / "site", storage, f"{ALONE}OPTIONS['archive'] |= {archive}")
+
+    storage = directory(tmp_path / "kept")
+    project = f"{ALONE}del OPTIONS['archive']; ROOT_URLCONF, WSGI_APPLICATION = 'conf', 'wsgi.app'; urlpatterns = []"
+    with deployed("--no-encrypt") as running:
+        running("migrate()")
+        running.raft("backup")
+    with deployed("--encrypt") as running:
+        running("Customer.objects.create(name='MARKER')")
+        assert "It is encrypted" in running.raft("backup")
+        running.raft("drill")
+    with deployed("--no-encrypt") as running:
+        running("Customer.objects.create(name='MARKER')")
+        assert "--stop-encrypting" in problem(running)
+    assert not with_marker(tmp_path)
+
+
+def test_a_key_comes_from_a_pipe_only_on_the_command_line(left):
+    os.mkfifo(pipe := left / "pipe")
+    with site(left, "laptop", f"OPTIONS['archive']['key'] = '{pipe}'") as laptop:
+        for line in ("restore --into production/", "drill"):
+            writer = threading.Thread(target=pipe.write_text, args=[(left / KEY).read_text()], daemon=True)
+            writer.start()
+            laptop.raft(f"{line} --key {pipe}")
+            writer.join()
+        assert "is empty" in laptop("raft(['drill', '--key', ''])")[1]
+        laptop("migrate()", "order('MARKER-3', 'c.jpg')")
+        assert f"{pipe} is not a regular file" in problem(laptop)
+
+
+def test_writes_continue_while_the_keys_file_blocks_and_the_status_says_so(left):
+    hangs = (  # as on a network file system whose server is gone
+        "import pathlib, threading; opened = pathlib.Path.open\n"
+        "pathlib.Path.open = lambda path, *a, **k: "
+        "threading.Event().wait() if path.suffix == '.key' else opened(path, *a, **k)"
+    )
+    with site(left, "new", ALONE + hangs) as new:
+        new("migrate()", "Customer.objects.create(name='MARKER')")
+        assert f"waiting to read the backup key {left / KEY}" in new.raft("status")
+    assert not with_marker(left)
 
 
 def test_a_site_is_rebuilt_from_its_storage_and_its_key_and_from_nothing_less(lost, left):
@@ -141,3 +315,14 @@ def test_a_site_is_rebuilt_from_an_object_store(left):
         with site(left, "new", storage=storage) as new:
             new.raft("restore")
             assert new("photos()") == BOTH
+        with Site(
+            left / "third", storage, f"{ALONE}DATABASES['b'] = DATABASES['default'] | {{'NAME': 'b'}}"
+        ) as third:
+            assert "--stop-encrypting" in third.raft(f"restore --key {left / KEY}", status=1)
+            third("migrate()", "call_command('migrate', run_syncdb=True, database='b', verbosity=0)")
+            for alias in ("default", "b"):
+                assert "--stop-encrypting" in third.raft(f"backup --database {alias}", status=1)
+            assert "--stop-encrypting" in problem(third)
+            listed = third.raft("backups")
+            assert ".gz.age needs the key age1" in listed and "need the key age1" in listed
+            eventually(lambda: ".gz.age needs the key" in third.raft("status"), "the status names the backup")

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from django_raftsqlite.common.encryption import new_key
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.apply.attempts import last_attempt
@@ -35,7 +36,8 @@ from tests.support.archives import PREVIOUS, extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
-from .backed_up_site import Site, directory
+from .backed_up_site import ALONE as ALONE_SITE
+from .backed_up_site import Site, directory, readable
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(FIXTURES.glob("*/expected.json"))}
@@ -230,6 +232,19 @@ def test_a_consumer_resumes_and_an_encrypted_site_is_rebuilt(unpack: Callable[[s
     with encrypted_site(folder) as site:
         site.raft("restore")
         assert site("[each.name for each in Customer.objects.all()]") == EXPECTED["format10"]["watched"]
+
+
+def test_what_format_10_has_encrypted_stays_so_and_its_missing_key_is_named(unpack) -> None:
+    folder = unpack("format10", "watched")
+    with Site(folder / "site", directory(folder / "storage"), ALONE_SITE) as site:
+        assert "--stop-encrypting" in site.raft("backup", status=1)
+    (folder / "key").write_text(new_key())
+    with encrypted_site(folder) as site:
+        site("connection.ensure_connection()")
+        eventually(lambda: "cannot open" in site("raft(['status'])")[1], "the status has a warning")
+        for said in (site("raft(['status'])")[1], site.raft("backups"), site.raft("drill --max-age 9999d", status=1)):
+            assert ".sqlite3.age needs the key age1" in said and "need another key" in said
+    assert not readable(folder / "storage", b"Anna")
 
 
 def run_site(release: Path, folder: Path, commands: list[list[str]], questions: list[str]) -> list[str]:

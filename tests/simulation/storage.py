@@ -69,6 +69,9 @@ class Storage:
             {path.split("/")[folder.count("/") + 1] for path in self.files if path.startswith(f"{folder}/")}
         )
 
+    def siblings(self) -> list[Any]:
+        return []
+
     def names(self, folder: str = "", behind: str = "") -> list[str]:
         self._call()
         names = [path.rpartition("/")[2] for path in self.files if path.rpartition("/")[0] == folder]

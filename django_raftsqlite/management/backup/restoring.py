@@ -16,6 +16,7 @@ from ...backups.ownership import record_source
 from ...backups.point_in_time import NEWEST, Target, written
 from ...backups.restoring import catch_up, from_fetched
 from ...exceptions import NotSupportedError
+from ...node.log.archive_keys import require_plain
 from ...storage import GroupStorage
 from ...storage.database import check_alias
 from ...storage.history import group_storages
@@ -24,6 +25,7 @@ from . import uploads
 from .backups import Replacement, progress_for, replace_contents
 from .ids import continue_ids
 from .scope import covered, is_site_wide, names_place, tell_left_out
+from .sources import key_for
 from .states import ID_LENGTH, State, States
 
 
@@ -38,6 +40,8 @@ def restore(context: Context, target: Target | None) -> None:
     """Restore the clusters that the arguments cover. None is changed before all states are fetched and checked."""
     clusters = covered(context)
     for cluster in clusters:
+        if key_for(cluster) and not cluster.config.backup_key and cluster.config.archive is not None:
+            require_plain(cluster.config.archive.open(), remembered=True)  # the archive gets all restored rows
         cluster.inform(f"catching up with the leader of {cluster.alias}")
         catch_up(cluster.config, context.options["timeout"])
     found = [States.of(cluster) for cluster in clusters]

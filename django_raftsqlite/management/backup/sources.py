@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from argparse import ArgumentParser, ArgumentTypeError
 from pathlib import Path
+from typing import cast
 
 from django.core.management.base import CommandError
 
@@ -18,19 +19,23 @@ from ..context import Context
 
 def add_key(parser: ArgumentParser) -> None:
     def path(text: str) -> str:
+        if not text:  # it may come from a variable that is not set
+            raise ArgumentTypeError("the name of the key's file is empty")
         if "AGE-SECRET-KEY-" in text.upper():
             raise ArgumentTypeError("name the key's file, not the key itself")
         return text
 
     parser.add_argument(
-        "--key", type=path, metavar="FILE", help="the key of encrypted backups; default: the archive's"
+        "--key", type=path, metavar="FILE", help="the key of encrypted backups, or a pipe; default: the archive's"
     )
 
 
 def key_for(context: Context) -> KeyFile:
-    """Return the keys that ``--key`` names, or else those of the settings."""
+    """Return the keys that ``--key`` names, which are read only once, or else those of the settings."""
     named = context.options.get("key")
-    return KeyFile(Path(named).absolute()) if named else context.config.backup_key
+    if named is not None and not isinstance(named, KeyFile):  # all databases of a run share the options
+        named = cast("dict[str, object]", context.options)["key"] = KeyFile(Path(named).absolute()).loaded(once=True)
+    return named or context.config.backup_key
 
 
 def source(context: Context) -> tuple[Place, str | None]:

@@ -7,7 +7,7 @@ import sys
 from django.core.management.base import CommandError
 from django.db import Error, connections
 
-from ...backups.taking import take_backup
+from ...backups.taking import stop_encrypting, take_backup
 from ...consistency import reads
 from ...postgresql.marker import look_up
 from ...postgresql.plain_sqlite import SCHEMA, try_schema
@@ -41,7 +41,9 @@ def add(verbs: Verbs) -> None:
         metavar="N",
         help="afterwards, remove all but the newest N of this database; nightly backups are counted separately",
     )
-    parser.add_argument(
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument("--stop-encrypting", action="store_true", help="allow plain backups and archives from now on")
+    kinds.add_argument(
         "--nightly",
         type=nightly.time_of_day,
         metavar="HH:MM",
@@ -73,6 +75,8 @@ def run(context: Context) -> None:
 def _back_up(context: Context) -> None:
     """Take a backup, then remove the old ones that ``--keep`` does not keep."""
     place, name = destination(context)
+    if context.options["stop_encrypting"]:
+        stop_encrypting(context.config, place)
     if is_site_wide(context) and owner_for(context).empty and not nightly.has_content(context, place):
         context.inform(f"{context.alias} is empty, so it was not backed up.")
         return
@@ -86,7 +90,8 @@ def _back_up(context: Context) -> None:
     )
     context.inform(f"{manifest.file} in {place}: log index {manifest.index}, {manifest.size / 2**20:.1f} MiB")
     if manifest.key is not None:
-        context.inform(f"It is encrypted for the key {manifest.key} in {context.config.backup_key.path}.")
+        path = context.config.backup_key.path
+        context.inform(f"It is encrypted for the key {manifest.key} in {path}. `raft restore --into` decrypts it.")
     if name is not None:
         _try_on_plain_sqlite(context)
     if context.options["keep"] is not None:

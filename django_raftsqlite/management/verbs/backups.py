@@ -7,8 +7,10 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
+from ...backups.archived_log import unopened
 from ...backups.keeping import adopt, find_backups
 from ...backups.places import Place
+from ...common.encryption import FIND_KEY
 from ...node.registry import open_node
 from ..arguments import ARCHIVED, Verbs, add_database, add_format
 from ..backup.backups import add_storage, backup_errors, destination, owner_for
@@ -81,6 +83,8 @@ def _list(context: Context) -> None:
             context.write(f"{each.name} is not a backup: {each.problem}")
         elif context.config.backup_key and each.manifest.key is None:
             context.write(f"{each.name} is not encrypted")
+    if lost := unopened(place, context.config.backup_key, owner.archive):
+        context.write("\n  ".join(["This machine's keys cannot open these files:", *lost]) + f"\n{FIND_KEY}")
 
 
 def _adopt(context: Context, place: Place, names: Sequence[str]) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import io
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext, suppress
 from itertools import dropwhile, takewhile, tee
 from typing import Any
 
@@ -25,6 +26,7 @@ from ..interfaces import NodePart, Tick
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
 from .archive_history import parting
+from .archive_keys import NOTE, mark_key, require_plain
 from .archive_segments import (
     LARGEST,
     BadSegment,
@@ -33,9 +35,10 @@ from .archive_segments import (
     decode_segment,
     encode_segment,
     folder_of,
+    newest_first,
     parse_name,
 )
-from .archive_watch import Drills, PublicKeys, StorageCheck
+from .archive_watch import Drills, KeyWatch, StorageCheck
 from .compaction import Hold
 
 logger = logging.getLogger("django_raftsqlite.node")
@@ -82,7 +85,7 @@ class Archiver(NodePart):
     differ, the leader leaves that archive untouched, and requests a new archive from the last common index on.
 
     With a ``key``, segments are encrypted, and keep the names of their plain form. A leader that lacks the key of the
-    newest segment neither deletes that segment nor uploads another.
+    newest segment neither deletes that segment nor uploads another, unless encryption was turned off.
 
     Loop thread. All calls to the storage run on a worker thread.
     """
@@ -124,19 +127,22 @@ class Archiver(NodePart):
         self._written: str | None = None  # the path of the newest segment, while this node leads
         self._check = StorageCheck(self._worker, self._touch)
         self._drills = Drills(driver.config.log.parent)
-        self._key, self._public_keys = key, PublicKeys(key)
+        self._key, self._folder = key, driver.config.log.parent
+        self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, config, self._folder)
         self.archived: int | None = None
         self.gap: int | None = None
         self.problem: str | None = None
         self.segments = 0
 
     def start(self) -> None:
-        """Start the worker thread."""
+        """Start the worker threads."""
         self._worker.start()
+        self._key_watch.worker.start()
 
     def close(self) -> None:
-        """End the worker thread, waiting at most CLOSE_TIMEOUT_SECONDS for an upload. Not on the loop thread."""
+        """End the worker threads, waiting at most CLOSE_TIMEOUT_SECONDS for each. Not on the loop thread."""
         self._worker.close(CLOSE_TIMEOUT_SECONDS)
+        self._key_watch.worker.close(CLOSE_TIMEOUT_SECONDS)
 
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
@@ -145,6 +151,8 @@ class Archiver(NodePart):
         others = {each: report for each, report in reports.items() if isinstance(report, dict)}
         unshared = {each: report.get("unshared") for each, report in others.items()}
         unshared[self._driver.config.address] = self._check.problem
+        unopened = {each: report.get("unopened") for each, report in others.items()}
+        unopened[self._driver.config.address] = self._key_watch.unopened
         return {
             "name": None if archive is None else archive.name.hex(),
             "begun": None if archive is None else archive.begun,
@@ -158,13 +166,14 @@ class Archiver(NodePart):
             "unset": sorted(reports.keys() - others.keys()),
             "drills": self._drills.newest(others.values()),
             "keys": self._keys(),
+            "unopened": {each: files for each, files in unopened.items() if files},
         }
 
     def _keys(self) -> dict[str, list[str] | str]:
         """Return the public keys of each member that has an archive, or the error of its key file."""
         reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
         keys = {each: report.get("keys", []) for each, report in reports.items() if isinstance(report, dict)}
-        return {**keys, self._driver.config.address: self._public_keys.own()}
+        return {**keys, self._driver.config.address: self._key_watch.own()}
 
     def report(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the report that this node sends to the other members.
@@ -173,7 +182,8 @@ class Archiver(NodePart):
         """
         state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
-        return {**state, **own, "has": self._entry_fetcher.has(view), "keys": self._public_keys.own()}
+        keys = {"keys": self._key_watch.own(), "unopened": self._key_watch.unopened[:1]}  # reports stay small
+        return {**state, **own, **keys, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
         """Return a Hold that protects the entries that are not archived yet from truncation.
@@ -198,6 +208,7 @@ class Archiver(NodePart):
 
     def _tick(self, view: RaftView) -> None:
         now, self._first = monotonic(), view.first_index
+        self._key_watch.tick(self._applier.archive.name.hex() if self._applier.archive else None)
         if view.role != "leader" or not view.established:
             self._follow(view)
             return
@@ -255,14 +266,18 @@ class Archiver(NodePart):
         term, committed = view.term, view.commit_index
 
         def look() -> tuple[int, int | None]:
+            if not self._key:
+                require_plain(self._opened(), remembered=(self._folder / NOTE).exists())
             # Use one listing for all three steps, so that they agree even if another leader adds segments meanwhile.
-            listed, compared, known = tee(self._backwards(archive), 3)
+            listed, compared, known = tee(newest_first(self._opened(), archive.name), 3)
             newest = self._newest(archive, listed)
             if newest is None:
                 self._known = set()
                 return archive.begun - 1, None
             from_newest = dropwhile(lambda name: name != newest, compared)
-            parted = self._compare(archive, from_newest, committed, since=newest.first)
+            parted = None
+            with nullcontext() if self._key else suppress(UnusableKey):  # encryption was turned off
+                parted = self._compare(archive, from_newest, committed, since=newest.first)
             from_newest = dropwhile(lambda name: name != newest, known)
             self._known = set(takewhile(lambda name: name.folder == newest.folder, from_newest))
             return max(newest.last, archive.begun - 1), parted
@@ -292,19 +307,14 @@ class Archiver(NodePart):
                 self._opened().delete(name.path(archive.name))
                 continue
             except UnusableKey as error:
+                if not self._key:  # encryption was turned off
+                    return name
                 raise UnusableKey(
                     f"{error}. To go on without that key, move {folder_of(archive.name)} out of {self._opened()}, "
                     "and take a backup"
                 ) from error
             return name
         return None
-
-    def _backwards(self, archive: Archive) -> Iterator[SegmentName]:
-        """Yield the names of the archive's segments, the newest first."""
-        store, root = self._opened(), folder_of(archive.name)
-        for folder in sorted(store.folders(root), reverse=True):
-            names = [found for name in store.names(f"{root}/{folder}") if (found := parse_name(name)) is not None]
-            yield from sorted(names, key=lambda each: each.last, reverse=True)
 
     def _read(self, archive: Archive, name: SegmentName) -> list[LogEntry]:
         return decode_segment(name, archive.name, self._fetch(name.path(archive.name)))
@@ -375,7 +385,11 @@ class Archiver(NodePart):
 
         def ship() -> SegmentName | int:
             name, data = encode_segment(archive.name, entries, digests)
-            parted = self._keep(archive, name, data, view.commit_index)
+            if key := self._key.loaded():
+                mark_key(self._opened(), archive.name, name.first, key.public_keys()[0])
+            else:
+                require_plain(self._opened(), remembered=(self._folder / NOTE).exists(), thorough=False)
+            parted = self._keep(archive, name, data, key, view.commit_index)
             return name if parted is None else parted
 
         def shipped(name: SegmentName | int) -> None:
@@ -429,7 +443,7 @@ class Archiver(NodePart):
             return ()
         return entries if last == entries[-1][0] else self._driver.entries(first, last, ABORT_RECORD_BYTES)
 
-    def _keep(self, archive: Archive, name: SegmentName, data: bytes, committed: int) -> int | None:
+    def _keep(self, archive: Archive, name: SegmentName, data: bytes, key: KeyFile, committed: int) -> int | None:
         """Upload a segment, read the segment back to verify the upload, and return None.
 
         A partial file of the same name is replaced. If another database has written to the archive, nothing is
@@ -450,7 +464,7 @@ class Archiver(NodePart):
             if self._fetch(path) == data:
                 return None
             store.delete(path)
-        store.write(path, io.BytesIO(self._key.encrypted(data)), lambda _: None)
+        store.write(path, io.BytesIO(key.encrypted(data)), lambda _: None)
         if self._fetch(path) != data:
             raise BadSegment(f"{path} is not what was written")
         return None

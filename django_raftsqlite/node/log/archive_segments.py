@@ -11,11 +11,13 @@ import gzip
 import hashlib
 import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from io import BytesIO
 from typing import NamedTuple
 
 import msgpack
+
+from ..api import ArchiveStore
 
 FORMAT = 1
 ROOT = "log"
@@ -82,6 +84,18 @@ def parse_name(name: str) -> SegmentName | None:
     if match is None or int(match[1]) > int(match[2]):
         return None
     return SegmentName(int(match[1]), int(match[2]), match[3])
+
+
+def archives_in(store: ArchiveStore) -> list[bytes]:
+    """Return the names of the archives in a store."""
+    return [bytes.fromhex(name) for name in store.folders(ROOT) if re.fullmatch("[0-9a-f]{32}", name)]
+
+
+def newest_first(store: ArchiveStore, archive: bytes) -> Iterator[SegmentName]:
+    """Yield the names of an archive's segments, the newest first."""
+    for folder in sorted(store.folders(root := folder_of(archive)), reverse=True):
+        names = filter(None, map(parse_name, store.names(f"{root}/{folder}")))
+        yield from sorted(names, key=lambda each: each.last, reverse=True)
 
 
 def encode_segment(

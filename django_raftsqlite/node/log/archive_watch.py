@@ -4,19 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import Any
 
+from ...common import files
 from ...common.clock import monotonic
 from ...common.encryption import KeyFile, UnusableKey
+from ..api import ArchiveConfig
+from ..telemetry.measures import read_last_backup
 from ..threads import Stopped, Worker
+from .archive_keys import NOTE
 
 CHECK_INTERVAL_SECONDS = 60.0
 """The interval at which a follower checks that the leader's newest segment is visible in the storage."""
 RETRY_SECONDS = 2.0
 """The first delay before a failed check is repeated. A check may fail just because the segment was pruned."""
 READ_INTERVAL_SECONDS = 5.0
-"""The time for which the drills' outcomes and the public keys are cached before the files are read again."""
+"""The time for which the drills' outcomes are cached, and after which a read of the key's file counts as blocked."""
+SEARCH_INTERVAL_SECONDS = 3600.0
+"""The time between two searches for files that the keys cannot open. A new key or backup starts one at once."""
 
 
 class StorageCheck:
@@ -61,23 +68,43 @@ class StorageCheck:
             self._due = monotonic() + CHECK_INTERVAL_SECONDS
 
 
-class PublicKeys:
-    """The public keys of this machine's backup key. Loop thread."""
+class KeyWatch:
+    """This machine's public keys, and the kept files that they cannot open. Only the ``worker`` reads files."""
 
-    def __init__(self, key: KeyFile) -> None:
-        self._key = key
-        self._due = 0.0
-        self._known: list[str] | str = []
+    def __init__(self, worker: Worker, key: KeyFile, config: ArchiveConfig, folder: Path) -> None:
+        self.worker, self._key, self._config, self._folder = worker, key, config, folder
+        self._due, self._search_due, self._reading_since = 0.0, 0.0, -inf if key else inf
+        self._searched: object = None
+        self._keys: list[str] | str = []
+        self.unopened: list[str] = []
 
     def own(self) -> list[str] | str:
         """Return the keys, or the reason why their file cannot be used."""
-        if self._key and monotonic() >= self._due:
-            self._due = monotonic() + READ_INTERVAL_SECONDS
-            try:
-                self._known = self._key.public_keys()
-            except UnusableKey as error:
-                self._known = str(error)
-        return self._known
+        blocks = monotonic() - self._reading_since > READ_INTERVAL_SECONDS
+        return f"it is still waiting to read the backup key {self._key.path}" if blocks else self._keys
+
+    def tick(self, archive: str | None) -> None:
+        """Start a look, if one is due. If the storage fails, the archiver says so."""
+        if monotonic() >= self._due:
+            self._due = inf
+            self.worker.run(lambda: self._look(archive), lambda _: setattr(self, "_due", monotonic() + 1))
+
+    def _look(self, archive: str | None) -> None:
+        self._reading_since = min(self._reading_since, began := monotonic())
+        try:
+            self._keys = self._key.public_keys()
+        except UnusableKey as error:
+            self._keys = str(error)
+        self._reading_since = inf
+        if self._keys and isinstance(self._keys, list) and not (self._folder / NOTE).exists():
+            with suppress(OSError):  # the disk is full
+                files.put(self._folder / NOTE, "", durable=False)
+        state = self._keys, archive, read_last_backup(self._folder)
+        if state != self._searched or began > self._search_due:
+            self._searched, self._search_due = state, began + CHECK_INTERVAL_SECONDS
+            self.unopened = self._config.unopened(self._config.open(), self._key, archive)
+            # A warning should end soon after its files are removed, but a large storage takes long to search.
+            self._search_due = began + (3 + 20 * (monotonic() - began) if self.unopened else SEARCH_INTERVAL_SECONDS)
 
 
 class Drills:

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import errno
 import io
+import random
+import re
 import sys
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
-from django_raftsqlite.backups.archived_log import Log
+from django_raftsqlite.backups.archived_log import Log, unopened
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.configuration import configure
+from django_raftsqlite.node.log.archive_keys import mark_key
 from django_raftsqlite.node.log.archive_segments import encode_segment
 from django_raftsqlite.verdict import _of_keys
+from tests.support.seeds import choose_seed
 
 TEXT = new_key()
 PUBLIC, SECRET = TEXT.split()[-2:]
@@ -80,3 +84,25 @@ def test_a_plain_segment_after_an_encrypted_one_is_read_with_a_warning(key, tmp_
     assert [str(name) in each for each in caplog.messages if "not encrypted" in each] == [True]
     with pytest.raises(UnusableKey):  # it must not pass for the archive's end
         list(Log(place, archive.hex()).entries(1))
+
+
+@pytest.mark.parametrize("marked", [True, False], ids=["marked", "as 0.9.0 wrote them"])
+def test_exactly_the_segments_of_a_missing_key_are_named_without_reading_all(key, tmp_path, marked, monkeypatch):
+    place, archive, chance = Folder(tmp_path / "kept"), bytes(16), random.Random(choose_seed())
+    monkeypatch.setattr("django_raftsqlite.common.files.sync_descriptor", lambda *_, **__: None)
+    old, lost, index = KeyFile(tmp_path, new_key()), [], 1
+    for each in (old, key, old, key, old):
+        count = chance.choice([1, 40] if marked else [30, 40])
+        lost += [(str(index), str(index + count - 1))] * (each is old)
+        for _ in range(count):
+            name, data = encode_segment(archive, [(index, 1, b"")])
+            if marked:
+                mark_key(place, archive, index, each.public_keys()[0])
+            place.write(name.path(archive), io.BytesIO(each.encrypted(data)), int)
+            index += 1
+    read, opened = [], place.open
+    monkeypatch.setattr(place, "open", lambda name: read.append(name) or opened(name))
+    found = "\n".join(unopened(place, key, None, samples=10))
+    assert re.findall(r"(\d+) to (\d+)", found) == lost
+    assert found.count(old.public_keys()[0]) == 3 * marked
+    assert len(read) < (12 if marked else 45)

@@ -355,7 +355,7 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             write(node, "INSERT INTO t VALUES (7)")
             archived(node.status()["applied_index"])
             for program, *words in commands("backup.md"):
-                if program in ("age", "sqlite3"):  # they open an encrypted backup, and this site has no key
+                if program != "manage.py":  # it opens an encrypted backup: see test_encrypted_backups.py
                     continue
                 if words[1] == "rows" or "production/" in words:  # these need a whole site: see test_site_backups.py
                     continue

@@ -28,6 +28,7 @@ from django_raftsqlite.node.log.archive_fetch import (
     FETCH_TIMEOUT_SECONDS,
     EntryFetcher,
 )
+from django_raftsqlite.node.log.archive_keys import TURNED_OFF
 from django_raftsqlite.node.log.archive_segments import (
     LARGEST,
     BadSegment,
@@ -77,6 +78,9 @@ class MemoryStore:
         self._may_fail()
         inside = [name.removeprefix(f"{folder}/") for name in self.files if name.startswith(f"{folder}/")]
         return sorted({name.split("/")[0] for name in inside if "/" in name})
+
+    def siblings(self) -> list[MemoryStore]:
+        return []
 
     def open(self, name: str) -> IO[bytes]:
         self._may_fail()
@@ -822,7 +826,7 @@ def test_a_leader_without_the_archives_key_deletes_nothing_and_uploads_nothing(f
     first.tick()
     assert first.archiver.problem == second.archiver.problem
     if fault == "none":
-        store.files.clear()  # as the message advises
+        store.files[TURNED_OFF] = b""  # as the message advises
     else:
         key.path.write_text(new_key() + (tmp_path / "right").read_text())
     clock.now += 100
@@ -834,7 +838,8 @@ def test_a_half_written_encrypted_segment_is_written_again_wherever_it_ends(stor
     key, log = key_at(tmp_path / "key"), FakeLog()
     log.add(10)
     Member(store, log, key).tick(times=3)
-    ((path, whole),) = store.files.items()
+    (path,) = (name.path(NAME) for name in store.segments())
+    whole = store.files[path]
     for size in range(len(whole)):
         store.files[path] = whole[:size]
         Member(store, log, key).tick(times=3)
@@ -850,7 +855,7 @@ def test_nothing_is_uploaded_while_a_member_would_take_encryption_for_damage(sto
     member.state.protocol = 9
     clock.now += 11
     member.tick(times=3)
-    assert [data.startswith(MAGIC) for data in store.files.values()] == [True]
+    assert [store.files[name.path(NAME)].startswith(MAGIC) for name in store.segments()] == [True]
 
 
 def test_a_leader_uploads_nothing_plain_while_another_member_has_a_key(member, store) -> None:

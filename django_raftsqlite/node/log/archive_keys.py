@@ -1,0 +1,58 @@
+"""The rule that a site which has encrypted stores nothing in the clear. docs/design/storage.md has the design."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+
+from ...common.encryption import MAGIC, OPTION, UnusableKey
+from ..api import ArchiveStore
+from .archive_segments import archives_in, newest_first
+
+NOTE = "encrypts"  # a file in the folder of each node that has had a key
+TURNED_OFF = "encryption-is-off"  # a file in the storage that overrides all signs of encryption
+_MARK = re.compile(r"key-([0-9a-f]{32})-(\d{20})-(age1\w+)")
+
+
+def marks_of(names: Iterable[str], archive: bytes) -> dict[int, str]:
+    """Map each log index at which an archive changes its key to the new public key, which no segment names."""
+    return {int(mark[2]): mark[3] for mark in map(_MARK.fullmatch, names) if mark and mark[1] == archive.hex()}
+
+
+def mark_key(store: ArchiveStore, archive: bytes, first: int, public_key: str) -> None:
+    """Prepare an encrypted segment's upload: turn encryption on again, and mark its key if that is new."""
+    if TURNED_OFF in (names := store.names()):
+        store.delete(TURNED_OFF)
+    earlier = [key for index, key in marks_of(names, archive).items() if index <= first]
+    if earlier[-1:] != [public_key] and (mark := f"key-{archive.hex()}-{first:020d}-{public_key}") not in names:
+        store.write(mark, io.BytesIO(b"\n"), lambda _: None)
+
+
+def holds_encrypted(store: ArchiveStore, names: Iterable[str], *, thorough: bool = True) -> bool:
+    """Return whether a store with these ``names`` has encrypted files. Only a ``thorough`` look reads segments."""
+    if any(_MARK.fullmatch(name) or name.endswith((".sqlite3.age", ".sqlite3.gz.age")) for name in names):
+        return True
+    for archive in archives_in(store) if thorough else ():
+        for name in islice(newest_first(store, archive), 2):  # the newest may be half written
+            with store.open(name.path(archive)) as file:
+                if file.read(len(MAGIC)) == MAGIC:
+                    return True
+    return False
+
+
+def require_plain(store: ArchiveStore, *, remembered: bool = False, thorough: bool = True) -> None:
+    """Raise UnusableKey unless a plain file may be stored. A ``thorough`` look covers other databases' files."""
+    if TURNED_OFF in (names := store.names()):
+        return
+    encrypts = remembered or holds_encrypted(store, names, thorough=thorough)
+    with suppress(Exception):  # the credentials need only cover this database's folder
+        for other in store.siblings() if thorough else ():
+            encrypts = encrypts or (TURNED_OFF not in (names := other.names()) and holds_encrypted(other, names))
+    if encrypts:
+        raise UnusableKey(
+            f"encryption is on for this site or {store}, so nothing is stored unencrypted. Name the key's file in "
+            f"{OPTION} on all machines, and restart them. To go on without: manage.py raft backup --stop-encrypting"
+        )
