@@ -2,7 +2,8 @@
 
 Four triggers on each watched table append to :data:`CHANGES`. They fire at apply, so the ids are consecutive and in
 commit order. :data:`WATCHED` lists those tables, since a rebuild drops their triggers. It has each one's definition,
-and the id ``since`` which the triggers have seen all changes.
+and the id ``since`` which the triggers have seen all changes. A change's operation is followed by JSON, which has
+the values of each foreign key if the table has several, and so may be a link.
 """
 
 from __future__ import annotations
@@ -163,10 +164,7 @@ def _drop_triggers(editor: Any, table: str) -> None:
 
 
 def _triggers(editor: Any, table: str) -> dict[str, str]:
-    """Return a table's triggers by their names. A change of the key is a delete and an insert.
-
-    The operation is followed by JSON. If the table may be a link, that has the values of each foreign key.
-    """
+    """Return a table's triggers by their names. A change of the key is a delete and an insert."""
 
     def values(columns: Sequence[str], *rows: str) -> str:
         listed = (f"{row}.{column}" for row in rows for column in columns)
