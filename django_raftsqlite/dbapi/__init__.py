@@ -5,10 +5,11 @@
 - ``reading.py``: runs reads on this node's file, and streams long results.
 - ``iterating/``: keeps the unread rows of a long SELECT out of memory.
 - ``freshness.py``: the read levels, and the wait that each level requires.
-- ``transaction.py``: a transaction from BEGIN to COMMIT, with a drawing of its states.
+- ``transaction.py``: what all transactions share. ``activity.py``: a transaction's id, age and work.
+- ``serializable.py``: a serializable transaction, with a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
 - ``cooperative.py``: yielding, which lets other writers run while a transaction is idle or waits for a row.
-- ``read_committed.py``: transactions whose statements each see the newest state.
+- ``read_committed/``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.
 - ``functions.py``: tracks the functions, collations and extensions that only some SQLite connections have.

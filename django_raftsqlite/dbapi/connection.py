@@ -230,8 +230,8 @@ class Connection:
         Call ``connection.connection.keep_turn()`` inside ``atomic()``, before the first query. Nobody can then change
         what the transaction reads. All other writers of the cluster wait until it ends, or until they time out.
         """
-        if self._executor.transaction is not None:
-            self._executor.transaction.keep_turn()
+        with self.lock:
+            self._executor.keep_turn()
 
     def keep_turn_while(self, condition: Callable[[], bool]) -> None:
         """Keep concurrent transactions from yielding for other writers whenever ``condition()`` is true.
@@ -244,7 +244,7 @@ class Connection:
     def has_read(self) -> bool:
         """Whether a transaction is open and has read."""
         transaction = self._executor.transaction
-        return transaction is not None and (transaction.has_read or transaction.base is not None)
+        return transaction is not None and (transaction.reads > 0 or transaction.base is not None)
 
     @property
     def fences(self) -> Sequence[Fence]:

@@ -1,51 +1,34 @@
-"""Yielding: how a transaction releases the write lock before its COMMIT, and keeps the ids of its new rows."""
+"""Yielding: how a serializable transaction releases the write lock before its COMMIT, and keeps its new ids."""
 
 from __future__ import annotations
 
-import os
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any
 
-import apsw
-
 from ..common.clock import monotonic
-from ..exceptions import CommitOutcomeUnknown, Error, HostLost
-from ..node.api import MAX_PAUSE_SECONDS, Author, Conflict, LeaseLost, Moved, Node, Urgency, WriteSession, Yields
-from ..node.messages.locks import ANY_TABLE, Action, Owner, Reply
-from ..node.start.greenlets import who_replaced_threads
-from ..sqlite.dry_run.locking import RECORD_ALL_ROWS
+from ..exceptions import CommitOutcomeUnknown, HostLost
+from ..node.api import Conflict, LeaseLost, Moved, Urgency, WriteSession
+from ..node.messages.locks import ANY_TABLE, Action, Reply
+from ..sqlite.dry_run.commands import Command
 from ..sqlite.entry import Parameters, Result, RowLock, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.lock_modes import EVERYTHING, SHARED
 from ..sqlite.replay.write_sets import reservation
-from ..sqlite.text import shortened, traits
-from .locking.owner import RowLocked, RowLocks, still_locked
-from .locking.statements import NEWEST, LockingStatement
-from .locking.upgrade import begin_without_old_locks, is_locked_by
+from .locking.owner import NEWEST, RowLocked, RowLocks, still_locked
+from .locking.statements import LockingStatement, dry_run
 from .locking.write_set import TOO_LARGE
 from .pinning import Pins
-from .reading import Readers
 from .script import Step
-from .transaction import Phase, Transaction
-from .waiting.deadline import Deadline
-from .waiting.local_reads import LocalReads
+from .serializable import Phase, SerializableTransaction
 
-FIRST_PAUSE_SECONDS = 0.003
-"""The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
 UNSEEN_SECONDS = 0.1
 """The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
-WORK_UNIT = 100
-"""The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
-JOB_WORK = 1000
-"""The work from which a transaction counts as large."""
-_STATEMENT_WORK = 10
 
 
-class CooperativeTransaction(Transaction):
+class CooperativeTransaction(SerializableTransaction):
     """A transaction that yields (releases its write lock) when the host asks, or to wait for a row lock.
 
     The host asks when the transaction has been idle while other writers wait, and before the host exits. A
@@ -67,56 +50,21 @@ class CooperativeTransaction(Transaction):
     """
 
     def __init__(
-        self,
-        node: Node,
-        readers: Readers,
-        deadline: Deadline,
-        *,
-        has_lock_manager: Callable[[], bool],
-        patient: bool = True,
-        must_stay: Callable[[], bool] = lambda: False,
-        **options: Any,
+        self, *arguments: Any, patient: bool = True, must_stay: Callable[[], bool] = lambda: False, **options: Any
     ) -> None:
-        super().__init__(node, readers, deadline, **options)
-        yields = self.policy.yields
-        late = node.config.lease_timeout if yields is Yields.LATE else None
-        pause = FIRST_PAUSE_SECONDS if yields >= Yields.SOON else late
-        patience = deadline.limits.patience
-        self._timeouts = self._timeouts._replace(pause=pause or inf, patience=patience)
+        super().__init__(*arguments, **options)
         self._patient = patient
         self._must_stay = must_stay
-        self._has_lock_manager = has_lock_manager
-        self._local_reads = LocalReads(node.readers)
         self._answered = -inf  # when the host last answered a statement, if local reads may follow
         self._was_awaited = False  # by that answer
         self._read_locally_at = -inf  # if the host has not been called since
-        self._thread = "", 0  # the one that last ran a statement
-        self._work = self._pending_work = 0  # of the finished statements, and of the one that asks for locks
         self._own_locks: RowLocks | None = None
         self._parents: dict[RowLock, None] = {}
         self._checks_locks = self._awaits_all_locks = False  # in the present session
-        self._old_jobs: list[Any] = []  # the records of the jobs that members of release 0.8.0 run
-        self._met_old_job = False
 
-    @property
-    def _yields_soon(self) -> bool:
-        return self.policy.yields >= Yields.SOON
-
-    def _author(self) -> Author:
-        watcher = self._node.watcher
-        watcher.watch(self._id, self._yield_if_idle, at_once=self._yields_soon)
-        return super()._author()._replace(watcher=watcher.id, takes_locks=self.policy.locks_rows)
-
-    def _request_write_lock(self, timeout: float, *, nowait: bool = False) -> WriteSession:
-        begin = partial(super()._request_write_lock, timeout, nowait=nowait)
-        if self._has_lock_manager():
-            session, self._old_jobs = begin(), []
-        else:
-            owner, until, passes = self._describe(self._id), self.deadline.for_rows(), not self._met_old_job
-            session, self._old_jobs = begin_without_old_locks(
-                self._node, begin, owner, until, passes_jobs=passes and not (self.policy.exclusive and self._patient)
-            )
-        self._checks_locks = session.meets_locks or self.policy.locks_rows or bool(self._old_jobs)
+    def _request_write_lock(self, timeout: float, **options: Any) -> WriteSession:
+        session = self.lease.request(self._yield_if_idle, timeout, **options)
+        self._checks_locks = session.meets_locks or self.policy.locks_rows
         try:
             if self._checks_locks or self._own_locks is not None:
                 self._begin_locking(session)
@@ -126,10 +74,9 @@ class CooperativeTransaction(Transaction):
         return session
 
     def _begin_locking(self, session: WriteSession) -> None:
-        lost = self._locks.lost
-        if not self.has_write_set and lost is not None and lost.reply is Reply.LOST:
+        if (lost := self._locks.lost) is not None and lost.reply is Reply.LOST:
             self._release_locks()  # the revalidation compares all results, and takes the locks again
-        self._note_thread()
+        self.activity.note_thread()
         self._locks.drop_unreported()
         self._locks.begin_lease(session, is_new=self.policy.locks_rows and not self._locks)
         is_exclusive = self.policy.exclusive and self._patient
@@ -155,7 +102,6 @@ class CooperativeTransaction(Transaction):
         self._locks.committed()
 
     def _leave(self, *, undo: bool) -> None:
-        self._node.watcher.forget(self._id)
         try:
             super()._leave(undo=undo)
         finally:
@@ -167,7 +113,7 @@ class CooperativeTransaction(Transaction):
     @property
     def _locks(self) -> RowLocks:
         if self._own_locks is None:
-            self._own_locks = RowLocks(self._node, self._id, self.deadline, self._describe, self._interrupt)
+            self._own_locks = RowLocks(self._node, self.activity, self.deadline)
         return self._own_locks
 
     def _release_locks(self) -> None:
@@ -175,58 +121,32 @@ class CooperativeTransaction(Transaction):
         self._locks.release()
         self._own_locks = None
 
-    def _interrupt(self) -> None:
-        self._node.views.interrupt(self)
-
-    def _note_thread(self) -> None:
-        if threading.get_ident() != self._thread[1]:
-            self._thread = threading.current_thread().name, threading.get_ident()
-
-    def _describe(self, name: str) -> Owner:
-        age, work = monotonic() - self._began, (self._work + self._pending_work) // WORK_UNIT
-        statement, has_greenlets = shortened(self._latest), who_replaced_threads() is not None
-        return Owner(name, os.getpid(), *self._thread, age, work, statement, self._lineage or b"", has_greenlets)
-
-    def _add_work(self, rows: int) -> None:
-        self._work, self._pending_work = self._work + _STATEMENT_WORK + rows, 0
-
     def leader_epoch(self) -> tuple[int, bytes | None]:
         """Return the leader's term and the lineage, for a comparison with those of :meth:`given_ids`."""
-        return self._locks.confirm().term, self._lineage
+        return self._locks.confirm().term, self.activity.lineage
 
-    def _repeat(self, session: WriteSession, statements: list[Statement]) -> list[Result | StatementError]:
+    def _repeat(self, session: WriteSession, commands: list[Command]) -> list[Result | StatementError]:
         if not self._checks_locks:
-            return session.repeat(statements)
+            return session.repeat(commands)
         if self._awaits_all_locks:
             raise RowLocked([EVERYTHING], "another transaction")
-        return [self._run_with_locks(session, statement) for statement in statements]
+        return [self._run_with_locks(session, command) for command in commands]
 
-    def _run_with_locks(self, session: WriteSession, statement: Statement) -> Result | StatementError:
-        run = LockingStatement(statement, self._locks, frees=False)
-        while True:
-            run.run(partial(self._dry_run, session))
+    def _run_with_locks(self, session: WriteSession, command: Command) -> Result | StatementError:
+        if not isinstance(command, Statement):
+            return session.repeat([command])[0]
+        run = LockingStatement(command, self._locks, frees=False)
+        while True:  # only SKIP LOCKED runs again, on the same state
+            run.run(partial(dry_run, session, self._locks.contended))
             if run.lock(NEWEST):
                 references = run.access_set.references if run.access_set else ()
                 self._parents |= {RowLock(table, key, SHARED): None for *_, table, key in references if key}
-                if any(is_locked_by(job, lock) for job in self._old_jobs for lock in (*run.needed, *self._parents)):
-                    self._met_old_job = True
-                    raise RowLocked((), "a member of an older release")
                 return run.outcome
-
-    def _dry_run(self, session: WriteSession, statement: Statement, *, all_rows: bool = False) -> Result:
-        """Run a statement speculatively. A large one locks single rows if it may meet others' locks."""
-        tables = [""] if all_rows else self._locks.contended
-        if not tables or not traits(statement.sql).dml:
-            return session.execute(statement)
-        *_, outcome = session.repeat([Statement(RECORD_ALL_ROWS, tables, 0, 0), statement])
-        if isinstance(outcome, StatementError):
-            raise outcome
-        return outcome
 
     def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
         if monotonic() >= self.deadline.for_rows():
             raise still_locked(blocked.by)
-        keeps_rows = (self.policy.locks_rows or self._latest == "COMMIT") and not self._old_jobs
+        keeps_rows = self.policy.locks_rows or self.activity.statement == "COMMIT"
         with suppress(LeaseLost, HostLost):
             session.yield_lock()
             self._end_write_lock(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
@@ -235,6 +155,9 @@ class CooperativeTransaction(Transaction):
         self._locks.drop_unreported()
         if not keeps_rows:
             self._locks.reduce(0, blocked.locks)
+        if all(lock.mode == SHARED for lock in blocked.locks):
+            self._locks.acquire_parents(blocked.locks)
+            return
         drains = self.policy.exclusive or not self.policy.locks_rows
         self._locks.acquire(blocked.locks, Action.DRAIN if drains else Action.WAIT)
 
@@ -252,12 +175,12 @@ class CooperativeTransaction(Transaction):
         if self.session is None or self.state is not Phase.HAS_WRITE_LOCK:
             return None
         # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
-        unseen = min(self._timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
+        unseen = min(self.lease.timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
         if monotonic() >= self._answered + unseen:
             return None
-        statement = Statement(sql, parameters, *self._time_and_seed())
+        statement = Statement(sql, parameters, *self.activity.time_and_seed())
         if (result := self._local_reads.read(statement, self.session.base)) is not None:
-            self._latest, self._read_locally_at = sql, monotonic()
+            self.activity.statement, self._read_locally_at = sql, monotonic()
             self._record_read(statement, result)
         return result
 
@@ -271,40 +194,21 @@ class CooperativeTransaction(Transaction):
 
     def _yield_if_idle(self) -> None:
         self._answered = -inf  # the next statement shows the host that the transaction is busy
-        if self._mutex.acquire(blocking=False):
-            try:
-                if monotonic() - self._read_locally_at >= min(self._timeouts.pause, UNSEEN_SECONDS):
-                    self.yield_lock()
-            finally:
-                self._mutex.release()
-
-    def yield_lock(self, at_least: Urgency = Urgency.NONE) -> None:
-        """Release the write lock if the host wants that.
-
-        Errors are suppressed here. If one has harmed the transaction, the revalidation at the next statement fails.
-        """
-        with self._mutex:
-            session = self.session
-            if session is not None and self.state is Phase.HAS_WRITE_LOCK:
-                with suppress(Error, LeaseLost, apsw.Error):
-                    self.deadline.restart()
-                    self._yield_lock(session, max(session.yield_lock(), at_least))
+        if monotonic() - self._read_locally_at >= min(self.lease.timeouts.pause, UNSEEN_SECONDS):
+            super()._yield_if_idle()
 
     def _yield_lock(self, session: WriteSession, urgency: Urgency) -> None:
-        if urgency is Urgency.NONE:
-            session.allow(self._timeouts_for_host())
-            return
         if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
             pins = self._pins(session, locked=self.policy.locks_rows)
             if pins.complete or urgency is Urgency.NOW:
-                self._end_write_lock(session, pins, keeps_rows=self.policy.locks_rows and self._has_lock_manager())
+                self._end_write_lock(session, pins, keeps_rows=self.policy.locks_rows)
                 return
             why = "the ids of its rows cannot be reserved"
-        self._stays_because = why
-        if self._yields_soon or self.policy.locks_rows:
+        self.activity.stays_because = why
+        if self.lease.yields_soon or self.policy.locks_rows:
             self.lock()
         else:
-            self._follow(self.policy.staying(), self._timeouts)
+            self.lease.follow(self.policy.staying(), self.lease.timeouts)
 
     def _why_not_repeatable(self) -> str:
         """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
@@ -312,8 +216,6 @@ class CooperativeTransaction(Transaction):
             return "it has changed the schema"
         if not self._script.repeatable:
             return f"{TOO_LARGE}, or it has used a table or function of one connection"
-        if self.policy.locks_rows and not (self._yields_soon or self._has_lock_manager()):
-            return "a member still runs an older release"
         return "it runs in a test case" if self._must_stay() else ""
 
     def _pins(self, session: WriteSession, *, locked: bool) -> Pins:
@@ -323,8 +225,8 @@ class CooperativeTransaction(Transaction):
     def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
         """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the write lock."""
         self._ended_session = session
-        if self._yields_soon:
-            self._timeouts = self._timeouts._replace(pause=min(2 * self._timeouts.pause, MAX_PAUSE_SECONDS))
+        if self.lease.yields_soon:
+            self.lease.idle_longer()
         try:
             if keeps_rows:
                 with suppress(RowLocked):  # the revalidation waits for that row
@@ -336,8 +238,8 @@ class CooperativeTransaction(Transaction):
             session.rollback()
 
     def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
-        """Undo the transaction's dry run, and commit ``writes`` on the same base. Return whether that is certain."""
-        statements = [Statement(*each, *self._time_and_seed()) for each in writes]
+        """Undo the transaction's writes, and commit ``writes`` on the same base. Return whether that is certain."""
+        statements = [Statement(*each, *self.activity.time_and_seed()) for each in writes]
         access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
         base, deadline = session.base, monotonic() + self._timeout
         while True:

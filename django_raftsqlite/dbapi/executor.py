@@ -43,12 +43,14 @@ from .freshness import LOCAL, Freshness, ensure
 from .functions import Functions
 from .iterating.unwritten import read_from_file
 from .literals import MAX_PARAMETERS, with_literals
-from .read_committed import ReadCommittedTransaction
+from .locking.owner import RowLocked
+from .read_committed.transaction import ReadCommittedTransaction
 from .reading import Answer, Reader, Readers, bind, moment
+from .serializable import SerializableTransaction
 from .transaction import Transaction
 from .types import adapt_all
 from .waiting.deadline import Deadline, Limits, wait_for_write_lock
-from .waiting.modes import POLICIES, Mode
+from .waiting.modes import POLICIES, Mode, Policy
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
 _LOG_TIME = re.compile(r"\braftsqlite_time\s*\(\s*\)", re.IGNORECASE)
@@ -77,7 +79,7 @@ class Executor:
         self.read_committed = self.relaxes_immediate = False
         self._patient = patient
         self._protocol = 0
-        self._seen: Base | None = None  # what a transaction saw in the dry run that this node's file may still lack
+        self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
         self._awaited: Base | None = None
         self.timeout = timeout
         self.transaction: Transaction | None = None
@@ -234,9 +236,13 @@ class Executor:
     # ---- statements by kind
 
     def _read_in(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
+        transaction.reads += 1
         needs_write_lock = classified.for_update or transaction.policy.reads_take_lock
-        if (needs_write_lock or transaction.has_write_set) and transaction.runs_side_by_side:
-            return self._read_side_by_side(transaction, sql, parameters, classified)
+        if needs_write_lock:
+            transaction = self._able_to_write(transaction)
+        if isinstance(transaction, ReadCommittedTransaction):
+            return self._read_newest(transaction, sql, parameters, classified)
+        assert isinstance(transaction, SerializableTransaction)
         if transaction.session is not None or needs_write_lock:
             self.functions.check_locked_read(sql)
         if classified.for_update and not transaction.policy.locks_rows:
@@ -250,14 +256,13 @@ class Executor:
             transaction.write(self._pragmas, reason=sql, nowait=classified.nowait)
         if transaction.session is not None:
             return self._read_in_session(transaction, sql, parameters, classified)
-        if transaction.policy.locks_rows and transaction.reader is None:
-            transaction.has_read = True
-            return self._read_alone(self._readers.current(), sql, parameters, classified)
         return self._read_snapshot(transaction, sql, parameters, classified)
 
-    def _read_in_session(self, transaction: Transaction, sql: str, parameters: Any, classified: Classified) -> Answer:
+    def _read_in_session(
+        self, transaction: SerializableTransaction, sql: str, parameters: Any, classified: Classified
+    ) -> Answer:
         if self._reads is not None:
-            self._reads()  # The dry run satisfies every read level, but the callback must still see the read.
+            self._reads()  # The session satisfies every read level, but the callback must still see the read.
         if answer := self._read_locally(transaction, sql, parameters, classified):
             return answer
         if self._is_long_read(transaction) and (answer := self._read_long(transaction, sql, parameters, classified)):
@@ -265,7 +270,7 @@ class Executor:
         return _answer(self._execute_in(transaction, sql, parameters, classified, writes=False))
 
     def _read_locally(
-        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+        self, transaction: SerializableTransaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer | None:
         if classified.keyword != "SELECT" or classified.for_update or classified.counting or self._readers.chunked:
             return None
@@ -288,12 +293,15 @@ class Executor:
 
         return read_from_file(transaction, self._node, self._readers, select)
 
-    def _read_side_by_side(
-        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+    def _read_newest(
+        self, transaction: ReadCommittedTransaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer:
-        """Run a read of a transaction with a write set: on an ordinary reader, unless it needs that or locks."""
-        assert isinstance(transaction, ReadCommittedTransaction)
-        reader, transaction.has_read = self._readers.current(), True
+        """Run a read committed SELECT: on an ordinary reader, unless it needs the write set or takes locks."""
+        reader = self._readers.current()
+        if not (transaction.is_writing or classified.for_update):
+            if transaction.reader is not None:  # it has written to a temporary table
+                return self._read_snapshot(transaction, sql, parameters, classified)
+            return self._read_alone(reader, sql, parameters, classified)
         is_plain = classified.keyword == "SELECT" and not (
             classified.for_update or transaction.policy.reads_take_lock
         )
@@ -326,7 +334,7 @@ class Executor:
         return self.functions.select(reader, sql, adapted, read)
 
     def _lock_unless_empty(
-        self, transaction: Transaction, sql: str, parameters: Any, classified: Classified
+        self, transaction: SerializableTransaction, sql: str, parameters: Any, classified: Classified
     ) -> Answer | None:
         """Take the write lease for a SELECT with SKIP LOCKED, but only if the SELECT returns rows.
 
@@ -359,13 +367,12 @@ class Executor:
         # with sqlite3.
         classified = replace(classified, skip_locked=False)
         self._begin()
-        transaction = self._opened
         try:
-            answer = self._read_in(transaction, sql, parameters, classified)
+            answer = self._read_in(self._opened, sql, parameters, classified)
         except BaseException:
-            self.finish(transaction.rollback)
+            self.rollback()
             raise
-        self.finish(transaction.commit)
+        self.commit()
         return answer
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
@@ -376,9 +383,9 @@ class Executor:
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)
         if self.transaction is None and self.begin_word is not None and classified.dml:
             self._begin(self.begin_word or self._transaction_mode)
-        transaction = self.transaction
-        if transaction is None:
+        if self.transaction is None:
             return self._submit(sql, parameters, classified)
+        transaction = self._able_to_write(self.transaction)
         transaction.write(self._pragmas, reason=sql)
         refuse_if_members_differ(
             self._node, self._readers.schema().c_functions_for(classified), self.timeout, in_schema=True
@@ -397,22 +404,23 @@ class Executor:
         self._end_deferral()
         deadline = self._new_deadline()
         until = deadline.for_write_lock()
-        near_locks = False
+        # Near row locks, a write is a read committed transaction. But a view would undo the rows that OR FAIL keeps.
+        near_locks, locks_rows = False, self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
         while True:
             schema = self._readers.schema()
             refuse_if_members_differ(self._node, schema.c_functions_for(classified), self.timeout, in_schema=True)
             try:
-                if not schema.is_direct(sql, classified, parameters):
-                    result = self._try(sql, parameters, classified, pragmas, deadline)
-                elif near_locks:
+                if near_locks:
                     timed = self._with_log_time(sql, classified, deadline)
-                    # A view would undo the rows that OR FAIL keeps.
-                    on_view = self.read_committed and classified.dml and not has_keyword(sql, "FAIL")
-                    mode = Mode.READ_COMMITTED if on_view else Mode.DEFERRED
+                    mode = Mode.READ_COMMITTED if locks_rows and self._has_lock_manager() else Mode.DEFERRED
                     result = self._try(timed, parameters, classified, pragmas, deadline, mode=mode)
-                else:
+                elif schema.is_direct(sql, classified, parameters):
                     result = self._send(sql, parameters, classified, pragmas, deadline, schema=schema)
-            except NeedsDryRun:
+                else:
+                    result = self._try(sql, parameters, replace(classified, nowait=locks_rows), pragmas, deadline)
+            except (NeedsDryRun, LeaseTimeout) as error:
+                if isinstance(error, LeaseTimeout) and not isinstance(error.__cause__, RowLocked):
+                    raise
                 near_locks = True
                 continue
             except (LeaseLost, TransactionConflict) as error:
@@ -504,7 +512,7 @@ class Executor:
         if the caller should run the write again.
         """
         timeouts = LockTimeouts(self.timeout, deadline.limits.statement, autocommit=True)
-        transaction = self.transaction = self._new(mode, deadline, timeouts=timeouts)
+        transaction = self._open(mode, deadline, timeouts=timeouts)
         result: Result | None = None
         failure: IntegrityError | None = None
         try:
@@ -609,29 +617,53 @@ class Executor:
         return Answer()
 
     def _begin(self, word: str = "", *, implicit: bool = False) -> None:
-        transaction = self._new(self._mode_for(word.upper()), self._new_deadline(), implicit=implicit)
+        transaction = self._open(self._mode_for(word.upper()), self._new_deadline(), implicit=implicit)
         transaction.defer_foreign_keys = bool(self._pragmas.pop("defer_foreign_keys", 0))
-        self.transaction = transaction
 
     def _mode_for(self, word: str) -> Mode:
         """Return the mode of a transaction that begins with ``BEGIN word``."""
         immediate = word in {"IMMEDIATE", "EXCLUSIVE"}
-        if immediate and not (self.read_committed and self.relaxes_immediate):
+        if immediate and not (self.read_committed and self.relaxes_immediate and self._has_lock_manager()):
             return Mode.IMMEDIATE
         if not self.read_committed:
             return Mode.CONCURRENT if word == "CONCURRENT" else Mode.DEFERRED
         return Mode.RELAXED_IMMEDIATE if immediate else Mode.READ_COMMITTED
 
-    def _new(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
-        policy = POLICIES[mode]
-        kind = CooperativeTransaction if policy.checks_reads else ReadCommittedTransaction
-        options |= {} if policy.checks_reads else {"freshen": partial(self._freshen, locks=True)}
-        options |= {"fences": self.fences, "must_stay": self.must_stay, "patient": self._patient}
-        transaction = kind(
-            self._node, self._readers, deadline, policy=policy, has_lock_manager=self._has_lock_manager, **options
-        )
+    def _new(self, policy: Policy, deadline: Deadline, **options: Any) -> Transaction:
+        shared, options = (self._node, self._readers, deadline), {"policy": policy, "fences": self.fences, **options}
+        if policy.checks_reads:
+            return CooperativeTransaction(*shared, must_stay=self.must_stay, patient=self._patient, **options)
+        return ReadCommittedTransaction(*shared, freshen=partial(self._freshen, locks=True), **options)
+
+    def _open(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:
+        transaction = self._new(POLICIES[mode], deadline, **options)
         on_interruption(transaction.rollback)  # the caller never learns of a transaction that its statement began
+        self.transaction = transaction
         return transaction
+
+    def _able_to_write(self, transaction: Transaction) -> Transaction:
+        """Return the transaction for a write or a lock. In a test case or an old protocol, it keeps the lease."""
+        if transaction.policy.checks_reads or transaction.is_writing:
+            return transaction
+        has_lock_manager = self._has_lock_manager()
+        if self.must_stay() or not has_lock_manager:
+            transaction = self._serialize(POLICIES[Mode.CONCURRENT]._replace(locks_rows=has_lock_manager))
+            transaction.lock()
+        return transaction
+
+    def _serialize(self, policy: Policy) -> Transaction:
+        """Replace a read committed transaction that has not begun to write by a serializable one."""
+        earlier = self._opened
+        self.transaction = earlier.hand_over(self._new(policy, earlier.deadline, activity=earlier.activity))
+        return self.transaction
+
+    @interruptible
+    def keep_turn(self) -> None:
+        """Make the open transaction, if there is one, take the write lease at its next statement and keep it."""
+        if (transaction := self.transaction) is not None:
+            if not (transaction.policy.checks_reads or transaction.is_writing or transaction.lost):
+                transaction = self._serialize(POLICIES[Mode.IMMEDIATE])
+            transaction.keep_turn()
 
     def _has_lock_manager(self) -> bool:
         if self._protocol < LOCK_MANAGER_SINCE:
@@ -694,13 +726,7 @@ class Executor:
         counts = self._counts(classified, writes=writes)
         try:
             return transaction.execute(
-                sql,
-                adapted,
-                writes=writes,
-                undone=undone,
-                counts=counts,
-                skip_locked=classified.skip_locked,
-                nowait=classified.nowait,
+                sql, adapted, writes=writes, undone=undone, counts=counts, nowait=classified.nowait
             )
         except Exception as error:
             if classified.dml:
@@ -745,7 +771,7 @@ class Executor:
             self._awaited = self._seen  # in an outage, the other levels wait only once
             if self._catch_up_with(self._seen):
                 self._seen = None
-            elif is_current:  # no member's visible index covers what the dry run showed
+            elif is_current:  # no member's visible index covers what the session showed
                 freshness = freshness._replace(level="leader")
         takes_locks = self.transaction is not None and self.transaction.policy.locks_rows
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
@@ -756,7 +782,7 @@ class Executor:
             ensure(freshness, self._node, self._readers, self.timeout)
 
     def _catch_up_with(self, seen: Base) -> bool:
-        """Wait for the outcome of the COMMITs that were under way when a transaction saw them in the dry run.
+        """Wait for the outcome of the COMMITs that were under way when a transaction saw them in its session.
 
         An empty COMMIT queues behind them. Return whether the outcome is known.
         """

@@ -8,9 +8,10 @@ from random import Random
 
 from ..exceptions import TransactionConflict
 from ..sqlite.determinism.connections import SQLiteConnection
+from ..sqlite.dry_run.commands import Command, HashRows
 from ..sqlite.entry import NewIds, Result, Row, Statement, result_digest
 from ..sqlite.errors import StatementError, convert_error
-from ..sqlite.replay.execution import RowHash, hashing, run
+from ..sqlite.replay.execution import RowHash, run
 from ..sqlite.sql.classify import markers
 from ..sqlite.text import QUERIES, traits
 from .counting import Inserted
@@ -75,10 +76,10 @@ class Read:
         self.complete = True
 
     @property
-    def rerun(self) -> Statement:
-        """The statement whose outcome :meth:`same` compares."""
+    def rerun(self) -> Statement | HashRows:
+        """The command whose outcome :meth:`same` compares. A large result is not held in memory."""
         # One more row than a complete result had shows whether the result has grown.
-        return hashing(self.statement, self.count + self.complete) if self._is_large else self.statement
+        return HashRows(self.statement, self.count + self.complete) if self._is_large else self.statement
 
     @property
     def _is_large(self) -> bool:
@@ -162,7 +163,7 @@ class Script:
         """Mark the script as unrepeatable, because ``sql`` cannot be run again on another connection."""
         self._unrepeatable = self._unrepeatable or (sql, why)
 
-    def check(self, repeat: Callable[[list[Statement]], list[Result | StatementError]]) -> None:
+    def check(self, repeat: Callable[[list[Command]], list[Result | StatementError]]) -> None:
         """Run the script again through ``repeat``, and compare the results.
 
         Raise TransactionConflict, naming the statement, if a result differs or the script is unrepeatable.
@@ -199,9 +200,9 @@ def _is_query(item: Read | Step) -> bool:
     return isinstance(item, Read) and traits(item.statement.sql).verb not in {"SAVEPOINT", "RELEASE", "ROLLBACK"}
 
 
-def _outcome(reader: SQLiteConnection, statement: Statement) -> Result | StatementError:
+def _outcome(reader: SQLiteConnection, command: Statement | HashRows) -> Result | StatementError:
     try:
-        return run(reader, statement)
+        return run(reader, *command) if isinstance(command, HashRows) else run(reader, command)
     except Exception as error:
         return convert_error(error)
 

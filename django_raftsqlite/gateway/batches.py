@@ -464,7 +464,7 @@ def ended_after(connection: Connection, seconds: float, by: str) -> Iterator[Eve
             late.set()
             with suppress(Error):  # The node may not have registered the transaction yet.
                 host = open_node(connection.node.config).backend()
-                host.end_transaction(transaction._id, by, timeout=connection.timeout)
+                host.end_transaction(transaction.activity.id, by, timeout=connection.timeout)
 
     start_thread(threading.Thread(target=watch, name="raftsqlite-time-limit", daemon=True))
     try:

@@ -73,8 +73,8 @@ def snapshot(connection: Any) -> tuple[tuple[bytes, int], Callable[[], bool]] | 
     transaction = None if connection.connection is None else connection.connection.transaction
     if transaction is None or transaction.base is None or transaction.is_writing:
         return None
-    before, script = transaction._script._bytes, transaction._script
-    return transaction.base[:2], lambda: script._bytes != before or script._unrepeatable is not None
+    before = transaction.reads
+    return transaction.base[:2], lambda: transaction.reads != before
 
 
 def is_writing(connection: Any) -> bool:
@@ -160,7 +160,7 @@ def keep_until_end(connection: Any, held: Held) -> bool:
         transaction = driver.transaction
         if transaction is None:
             return False
-        _kept.setdefault(transaction, {})[held.fence.name] = held
+        _kept.setdefault(transaction.activity, {})[held.fence.name] = held
         transaction.at_end.append(held.release)
         return True
 
@@ -169,7 +169,7 @@ def take_kept(connection: Any, name: str) -> Held | None:
     """Undo :func:`keep_until_end` for the lock ``name``, and return the lock if it was kept and is still held."""
     driver = connection.connection if has_node(connection) else None
     transaction = None if driver is None else driver.transaction
-    held = None if transaction is None else _kept.get(transaction, {}).pop(name, None)
+    held = None if transaction is None else _kept.get(transaction.activity, {}).pop(name, None)
     if transaction is None or held is None or held.lost is not None:
         return None
     transaction.at_end.remove(held.release)

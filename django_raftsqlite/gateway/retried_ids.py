@@ -32,8 +32,8 @@ class RetriedIds:
 
     def attempt_failed(self) -> None:
         """Collect the ids of the attempt's transactions that were rolled back."""
-        for transaction in [each for each in self._watched if each.over]:
-            node = self._watched.pop(transaction)
+        for watched in [each for each in self._watched if (each.successor or each).over]:
+            node, transaction = self._watched.pop(watched), watched.successor or watched
             if not transaction.committed and (given := transaction.given_ids()):
                 self._given.setdefault(node, {}).update(given)
         self._unchecked = set(self._given)

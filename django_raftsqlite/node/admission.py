@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
+from contextlib import suppress
+from functools import partial
 
 from ..common.clock import monotonic
-from ..common.interruptions import Condition
+from ..common.interruptions import Condition, on_interruption
+from ..exceptions import LeaseTimeout
+from .threads import Latch
 
 LIMIT = 8
 """The number of running statements and COMMITs from which new transactions queue."""
@@ -20,7 +25,7 @@ class AdmissionControl:
     """
 
     def __init__(self) -> None:
-        self._head = threading.RLock()
+        self._queue: deque[Latch[bool]] = deque()  # each is set when it becomes the first
         self._changed = Condition()
         self._running: dict[str, float] = {}  # until when each transaction counts
 
@@ -29,14 +34,36 @@ class AdmissionControl:
         """Whether a statement that waits for a row should :meth:`leave`."""
         return len(self._running) >= LIMIT
 
-    def enter(self, transaction: str, *, is_new: bool = False) -> None:
-        """Count a statement or COMMIT. A transaction that ``is_new`` waits for room first."""
-        if is_new:
-            with self._head, self._changed:
-                self._changed.wait_for(self._has_room, COUNTED_SECONDS)
+    def admit(self, transaction: str, timeout: float) -> None:
+        """Wait until there is room for a new transaction, and count its statement. Raises LeaseTimeout."""
+        if not self._queue and self._has_room():
+            self.enter(transaction)
+            return
+        turn, deadline = Latch[bool](), monotonic() + timeout
+        on_interruption(partial(self._dequeue, turn))
+        try:
+            self._queue.append(turn)
+            if self._queue[0] is not turn and not turn.wait(min(timeout, threading.TIMEOUT_MAX)):
+                raise LeaseTimeout(
+                    f"database is locked: timed out in a queue of {len(self._queue)} new transactions, since this "
+                    "process starts them faster than its node can finish them; use fewer threads, or retry later"
+                )
+            with self._changed:
+                self._changed.wait_for(self._has_room, min(COUNTED_SECONDS, deadline - monotonic()))
                 self.enter(transaction)
-        else:
-            self._running[transaction] = monotonic() + COUNTED_SECONDS
+        finally:
+            self._dequeue(turn)
+
+    def _dequeue(self, turn: Latch[bool]) -> None:
+        with self._changed:
+            with suppress(ValueError):
+                self._queue.remove(turn)
+            if self._queue:
+                self._queue[0].set(True)
+
+    def enter(self, transaction: str) -> None:
+        """Count a statement or COMMIT of a transaction that has been admitted."""
+        self._running[transaction] = monotonic() + COUNTED_SECONDS
 
     def leave(self, transaction: str) -> None:
         """Stop counting a transaction. Idempotent."""
@@ -46,4 +73,4 @@ class AdmissionControl:
 
     def _has_room(self) -> bool:
         now = monotonic()
-        return sum(now < ends for ends in self._running.copy().values()) < LIMIT
+        return not self.is_crowded or sum(now < ends for ends in self._running.copy().values()) < LIMIT

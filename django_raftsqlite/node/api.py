@@ -15,8 +15,9 @@ from ..common.protocols import NEWEST, OLDEST
 from ..exceptions import OperationalError
 from ..sqlite.determinism.connections import PAGE_SIZE
 from ..sqlite.determinism.functions import Registrar
+from ..sqlite.dry_run.commands import Command
 from ..sqlite.dry_run.views import ViewPool
-from ..sqlite.entry import Answer, Base, Fence, Outcome, Preconditions, Result, RowClaimChange, Statement
+from ..sqlite.entry import Answer, Base, Fence, Outcome, Preconditions, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
 from ..sqlite.replay.locks import LockRequest
@@ -290,7 +291,7 @@ NOBODY = Author()
 
 
 class Moved(Exception):
-    """The node has rolled back a dry run, to free SQLite's writer for log entries.
+    """The node has rolled back the speculative connection, to free SQLite's writer for log entries.
 
     The transaction's base already included the entries to be applied, and the transaction still holds the write
     lease. The caller must call :meth:`~WriteSession.resume` and run the statements again.
@@ -331,14 +332,14 @@ class _Session(Protocol):
     def meets_locks(self) -> bool:
         """Whether other transactions may have row locks. The statements then get access sets."""
 
-    def execute(self, statement: Statement) -> Result:
+    def execute(self, command: Command) -> Result:
         """Run a read, a write or a SAVEPOINT command on the speculative connection.
 
         Raises StatementError (the statement failed, and the transaction continues), Moved, LeaseLost, or
         HostLost (the hosting process ended, and another session may be begun at once).
         """
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
+    def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         """Run a transaction's earlier statements again, and return the result or error of each.
 
         Raises Moved, LeaseLost or HostLost.
@@ -386,7 +387,6 @@ class WriteSession(_Session, Protocol):
         *,
         timeout: float,
         fences: Sequence[Fence] = (),
-        row_claim: RowClaimChange | None = None,
         access: Access = ANY_TABLE,
         preconditions: Preconditions | None = None,
     ) -> None:

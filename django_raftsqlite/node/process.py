@@ -10,6 +10,7 @@ from typing import Any
 
 from ..common.clock import boottime, monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
+from ..sqlite.dry_run.commands import Command
 from ..sqlite.entry import Answer, Base, Fence, Preconditions, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.file.readers import ReaderPool
@@ -389,11 +390,11 @@ class ProcessSession:
     def claim(self) -> bytes:
         return self._session.claim
 
-    def execute(self, statement: Statement) -> Result:
-        return self._session.execute(statement)
+    def execute(self, command: Command) -> Result:
+        return self._session.execute(command)
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        return self._session.repeat(statements)
+    def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
+        return self._session.repeat(commands)
 
     def resume(self) -> None:
         self._session.resume()

@@ -121,15 +121,15 @@ class Pinned(NamedTuple):
     one_by_one: bool = False
 
 
-class Candidates(NamedTuple):
-    """The rows among which a SELECT with SKIP LOCKED chooses the free ones, from ``offset`` on and up to ``limit``.
+class Found(NamedTuple):
+    """The rows that an UPDATE, a DELETE or a locking SELECT has found.
 
-    For each row of the result, ``names`` has the alias and primary key of each table's row that it would lock.
+    ``columns`` has the primary key's columns of each table whose rows it locks, by alias. Each of the ``keys`` has
+    their values for one row, which are None for the missing side of an outer join.
     """
 
-    names: Sequence[Sequence[tuple[str, Row]]]
-    offset: int
-    limit: int | None
+    columns: Mapping[str, Sequence[str]]
+    keys: Sequence[Row]
 
 
 class AccessSet(NamedTuple):
@@ -138,21 +138,22 @@ class AccessSet(NamedTuple):
     - ``references`` has the foreign keys that it set or cleared: the child's table and lock key, the foreign key's
       number, and the parent's table and lock key, which is None if there is no parent now.
     - ``pinned`` is the statement that can replace it, if there is one.
-    - ``quick`` means that ``pinned``, or nothing if that is None, makes the same changes as long as its ``rows`` are
-      unchanged. Those have a table, a primary key, and the hash that the write left, or None if they are only locked.
+    - ``is_row_local`` means that ``pinned``, or nothing if that is None, makes the same changes as long as its
+      ``rows`` are unchanged. Those have a table, a primary key, and the hash that the write left, or None if they are
+      only locked.
     - ``digest`` is a hash of the changes of any other write.
-    - ``doubt`` says why the statement might give another result although its locks were held.
+    - ``unrepeatable`` says why the statement might give another result although its locks were held.
     - ``escalated`` means that the statement has locked tables only because nobody asked for its many rows.
     """
 
     locks: Sequence[RowLock] = ()
     references: Sequence[tuple[str, int, int, str, int | None]] = ()
     pinned: Pinned | None = None
-    candidates: Candidates | None = None
-    quick: bool = False
+    found: Found | None = None
+    is_row_local: bool = False
     rows: Sequence[tuple[str, Row, int | None]] = ()
     digest: bytes = b""
-    doubt: str = ""
+    unrepeatable: str = ""
     escalated: bool = False
 
 

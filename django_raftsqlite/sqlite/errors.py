@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from traceback import walk_tb
 from types import TracebackType
 from typing import Any
@@ -22,10 +21,10 @@ class StatementError(Exception):
     ``kind`` then selects the PEP 249 class that the driver raises. The kinds are ``"sqlite"``, ``"binding"``,
     ``"unicode"``, ``"overflow"``, ``"function"`` and ``"unsupported"``.
 
-    If a write has collided with a row in a dry run, the error stands only once the caller has got the ``locks``.
+    If a write has collided with a row in a dry run, the error stands only with the locks of its ``access_set``.
     """
 
-    locks: Sequence[Any] = ()
+    access_set: Any = None
 
     def __init__(self, code: int, message: str, kind: str = "sqlite") -> None:
         super().__init__(message)

@@ -114,7 +114,7 @@ VERBS: dict[str, list[Any]] = {
     "close_origin": [b"p" * 16],
     "execute": [b"o" * 16 + b"\0" * 7 + b"\1", 1, b"payload", False, None, 0, 0.3],
     "begin": [{}, "a reason", 0.3, False, list(UNLIMITED), list(NOBODY)],
-    "run": [[["SELECT 1", None, 1, 2, None]]],
+    "run": [[[0, ["SELECT 1", None, 1, 2, None]], [1, [[]]], [3, [["SELECT 1", None, 1, 2, None], 1]]]],
     "seal": [],
     "resume": [],
     "commit": [b"o" * 16 + b"\0" * 7 + b"\2", 1, b"payload", False, None, 0, 0.3],

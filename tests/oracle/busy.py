@@ -14,7 +14,7 @@ from django.db import connection, transaction
 from django.db.models import F
 
 from django_raftsqlite import TransactionConflict
-from django_raftsqlite.dbapi import cooperative, read_committed
+from django_raftsqlite.dbapi import activity
 from django_raftsqlite.dbapi.locking import merging, pace, write_set
 from django_raftsqlite.node.rows import lock_manager, lock_table
 from django_raftsqlite.sqlite.dry_run import touched_rows
@@ -42,8 +42,8 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (write_set, "MERGE_AT", random.choice([1, 3, 500])),
         (merging, "MAX_ROWS", random.choice([2, 100])),
         (touched_rows, "LARGE_ROWS", random.choice([0, 1, 1000])),
-        (cooperative, "WORK_UNIT", random.choice([1, 100])),
-        (read_committed, "JOB_WORK", 1),
+        (activity, "WORK_UNIT", random.choice([1, 100])),
+        (activity, "JOB_WORK", 1),
         (lock_table, "INDEXED_KEYS", random.choice([1, 1000])),
         (lock_table, "REMEMBERED_KEYS", random.choice([1, 1000])),
         (pace.JobPace, "wants_lease", random.random() < 0.6),

@@ -18,7 +18,7 @@ import apsw
 import pysyncobj.syncobj as library
 
 from django_raftsqlite.common import disks, files, interruptions, priority
-from django_raftsqlite.dbapi import cooperative, transaction
+from django_raftsqlite.dbapi import activity
 from django_raftsqlite.dbapi.connection import Connection
 from django_raftsqlite.gateway import batches
 from django_raftsqlite.node import calls, host, process
@@ -185,7 +185,7 @@ def installed(world: World, network: Network, simulation: Any) -> Iterator[disk.
             put(*patch)
         for each in (holders, leases, lease_page, calls, process):
             put(each, "boottime", lambda: world.now if world.process is None else world.process.boottime())
-        for each in (host, calls, transaction, cooperative):
+        for each in (host, calls, activity):
             put(each, "os", Substitute(each.os, getpid=lambda: world.process.pid, urandom=chance.randbytes))
         put(archive, "os", Substitute(archive.os, urandom=chance.randbytes))
         put(process, "os", Substitute(process.os, urandom=simulation.restores.urandom))

@@ -113,7 +113,7 @@ class Shopper:
         connection.read_committed = mode == READ_COMMITTED
         try:
             connection.execute("BEGIN" if connection.read_committed else f"BEGIN {mode}")
-            self._client.note(f"{mode} {connection.transaction._id}")
+            self._client.note(f"{mode} {connection.transaction.activity.id}")
             if connection.read_committed and self._random.random() < 0.15:
                 connection.transaction._has_no_view = True  # so it escalates to the write lease, as a long one does
             yield

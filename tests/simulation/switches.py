@@ -8,7 +8,7 @@ from unittest import mock
 
 from django_raftsqlite.dbapi.executor import Executor
 from django_raftsqlite.dbapi.pinning import Pins
-from django_raftsqlite.dbapi.read_committed import ReadCommittedTransaction
+from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
 from django_raftsqlite.node.apply import speculation
 from django_raftsqlite.node.apply.applier import Applier
 from django_raftsqlite.node.apply.file_guard import FileGuard

@@ -12,7 +12,7 @@ from django_raftsqlite.management.text import render_overview
 from django_raftsqlite.node import admission
 from django_raftsqlite.node.rows.lock_manager import DRAIN_SECONDS
 from django_raftsqlite.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
-from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
 from .scripted import scripted
 from .test_row_locks import CREATE, FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, keep_busy, results
@@ -256,3 +256,39 @@ def test_the_status_adds_up_all_members_turns_of_the_last_minute():
         assert status(cluster)["write_lock"]["held"] == pytest.approx(9 / 60, abs=0.01)
         cluster.let_pass(61.0)
         assert status(cluster)["write_lock"] == {"held": 0.0, "waiting": 0, "most_awaited": None}
+
+
+@pytest.mark.parametrize(("locking", "limit"), [(FIRST, 2.5), (f"SELECT 1 FROM account {FOR_UPDATE_NOWAIT}", 0.5)])
+def test_the_wait_for_admission_counts_against_the_statements_deadline(locking, limit):
+    execute = View.execute
+
+    def slowly(view, statement):
+        cluster.world.sleep(20 if statement.sql == SECOND else 0)
+        return execute(view, statement)
+
+    def hurry(connection):
+        connection.timeout = 0.5
+        return atomic(cluster, locking)(connection)
+
+    with scripted(timeout=1.0, apply_timeout=2.0) as cluster, mock.patch.object(View, "execute", slowly):
+        for _ in range(25 * admission.LIMIT):
+            cluster.begin(cluster.second, atomic(cluster, SECOND), shares=True)
+        cluster.let_pass(0.1)
+        last = cluster.end(cluster.begin(cluster.second, hurry, shares=True))
+        assert isinstance(last.result, LeaseTimeout) and "in a queue of" in str(last.result)
+        assert last.seconds == pytest.approx(limit, abs=0.3)
+
+
+def test_a_statement_that_has_to_start_over_again_and_again_ends_at_its_deadline():
+    def pay(connection):
+        (new,) = alone(CREATE)(connection)
+        atomic(cluster, f"SELECT id FROM created WHERE id = {new} {FOR_UPDATE}", 0.6)(connection)
+
+    with scripted(timeout=1.0, apply_timeout=2.0) as cluster:
+        for _ in range(3):
+            keep_busy(cluster, cluster.first, pay)
+            cluster.let_pass(0.2)
+        newest = "DELETE FROM created WHERE id = (SELECT max(id) FROM created) RETURNING id"
+        chaser = cluster.begin(cluster.second, atomic(cluster, newest))
+        cluster.wait(lambda: chaser.over, 4.0, "the statement has ended")
+        assert isinstance(chaser.result, LeaseTimeout)

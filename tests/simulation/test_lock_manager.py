@@ -245,11 +245,11 @@ def test_a_statement_whose_row_was_deleted_does_not_wait_for_that_rows_new_uniqu
         assert renamed.result == [] and renamed.seconds < 1
 
 
-def test_a_statement_that_finds_another_row_after_its_wait_still_locks_in_order():
-    rich = f"SELECT id FROM account WHERE balance > 100 AND id < 2 ORDER BY id {FOR_UPDATE}"
+def test_a_statement_that_fills_its_limit_with_an_earlier_row_still_locks_in_order():
+    rich = f"SELECT id FROM account WHERE balance > 100 ORDER BY id LIMIT 2 {FOR_UPDATE}"
     with scripted() as cluster:
-        cluster.do(cluster.first, atomic(cluster, SECOND))
-        hold(cluster, cluster.second, "UPDATE account SET balance = 200 WHERE id < 2", 1.0)
+        cluster.do(cluster.first, atomic(cluster, SECOND, THIRD))
+        hold(cluster, cluster.second, "UPDATE account SET balance = iif(id = 2, 0, 200) WHERE id < 3", 1.0)
         first = cluster.begin(cluster.third, atomic(cluster, FIRST, 0.5, SECOND))
         assert results(cluster, first, cluster.begin(cluster.first, atomic(cluster, rich))) == [[201, 201], [0, 1]]
 

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi import read_committed
+from django_raftsqlite.dbapi import activity
 from django_raftsqlite.dbapi.locking import pace
 from django_raftsqlite.dbapi.locking.write_set import WriteSet
 from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
@@ -31,7 +31,7 @@ def with_slow_returns(**settings):
         cluster.world.sleep(RETURN_SECONDS if write_set.size > 80 else 0.0)
 
     with (
-        mock.patch.object(read_committed, "JOB_WORK", 50),
+        mock.patch.object(activity, "JOB_WORK", 50),
         mock.patch.object(WriteSet, "replay", slowly),
         scripted(**settings) as cluster,
     ):

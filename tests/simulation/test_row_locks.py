@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from django_raftsqlite.common.protocols import LOCK_MANAGER_SINCE
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict, Unavailable
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
@@ -212,7 +213,7 @@ def test_rows_stay_held_through_a_stall_of_three_seconds(on_view):
 
 @pytest.mark.parametrize(("other", "survives"), [(SECOND, True), (FIRST, False)])
 def test_under_gevent_a_long_statement_costs_the_locks_only_if_somebody_wants_them(monkeypatch, other, survives):
-    monkeypatch.setattr("django_raftsqlite.dbapi.cooperative.who_replaced_threads", lambda: "gevent")
+    monkeypatch.setattr("django_raftsqlite.dbapi.activity.who_replaced_threads", lambda: "gevent")
     with scripted() as cluster:
         holder = hold(cluster, cluster.second, FIRST, 1.0, THIRD)
         cluster.second.guests[0].stalled_until = cluster.world.now + 10.0
@@ -362,7 +363,8 @@ def test_a_member_that_catches_up_by_snapshot_respects_the_locks():
         assert results(cluster, holder, cluster.begin(cluster.third, alone(FIRST))) == [[101], [102]]
 
 
-def test_transactions_are_immediate_until_all_members_have_the_lock_manager():
+def test_transactions_keep_the_write_lease_until_all_members_have_the_lock_manager(monkeypatch):
+    monkeypatch.setattr("tests.simulation.machine.OLD", (1, LOCK_MANAGER_SINCE - 1))
     with scripted(upgrade=True) as cluster:
         waits = []
         for machine in cluster.machines:
@@ -386,17 +388,6 @@ def test_a_long_job_lets_others_pass_during_an_upgrade_and_commits_after_it():
             cluster.let_pass(4.0)
         assert cluster.do(cluster.third, atomic(cluster, CREATE)).seconds < 0.5 and not job.over
         assert len(cluster.end(job).result) == 30
-
-
-def test_a_job_that_yields_during_an_upgrade_fails_if_the_rows_that_its_lock_guards_have_changed():
-    with scripted(upgrade=True) as cluster:
-        cluster.second.restart_upgraded()
-        cluster.let_pass(3.0)
-        steps = LOCK_FIRST, "SELECT count(*) FROM created", 3.5, SECOND, 2.0, CREATE
-        job = cluster.begin(cluster.second, atomic(cluster, *steps), cluster.guest(cluster.second))
-        cluster.let_pass(4.0)
-        assert cluster.do(cluster.third, atomic(cluster, LOCK_FIRST, CREATE)).seconds < 0.5
-        assert isinstance(cluster.end(job).result, TransactionConflict)
 
 
 def test_nowait_gives_up_after_timeout_if_another_transaction_keeps_the_write_lease():

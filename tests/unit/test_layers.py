@@ -205,8 +205,18 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        *("admission status_types", "messages", "api events interfaces protocol requests threads"),
-        *("telemetry", "integrity", "rows", "cluster", "apply", "log", "disk_space serving", "attach", "start"),
+        *("admission status_types threads", "messages", "api events interfaces protocol requests"),
+        *(
+            "admission telemetry",
+            "integrity",
+            "rows",
+            "cluster",
+            "apply",
+            "log",
+            "disk_space serving",
+            "attach",
+            "start",
+        ),
         *("status", "reads"),
     ],
     "management": [

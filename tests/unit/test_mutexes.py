@@ -19,7 +19,7 @@ EXEMPT = {
     "management/": "a command that is interrupted ends",
 }
 EXEMPT_FUNCTIONS = {
-    "dbapi/cooperative.py _yield_if_idle": "the watcher's thread",
+    "dbapi/transaction.py _yield_if_idle": "the watcher's thread",
     "dbapi/reading.py free_snapshots": "the thread that watches snapshots",
     "node/apply/applier.py _wait": "the apply thread",
     "node/apply/applier.py wake": "the loop thread",

@@ -16,11 +16,11 @@ MAX_PARAMETERS = 4000
 
 
 def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
-    """Yield statements that make the changes of some writes, each given with its quick pinned form.
+    """Yield statements that make the changes of some writes, each given with its row-local pinned form.
 
     The rows keep their order wherever it can matter, since such a write is pinned as an INSERT or an upsert. The
-    values hold all that each write's clock and seed have decided. A quick write depends on no other table, so each
-    table's writes become neighbours.
+    values hold all that each write's clock and seed have decided. A row-local write depends on no other table, so
+    each table's writes become neighbours.
     """
     by_table: dict[str, list[tuple[Statement, Pinned]]] = {}
     for write in writes:

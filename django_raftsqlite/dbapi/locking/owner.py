@@ -7,9 +7,9 @@ import secrets
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import count
+from itertools import compress, count
 from math import inf
 from typing import Any, TypeVar
 
@@ -32,7 +32,8 @@ from ...node.messages.locks import (
 )
 from ...sqlite import lock_modes
 from ...sqlite.entry import RowLock
-from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE
+from ...sqlite.lock_modes import CHANGED, EVERYTHING, KEY, LOCKED, PROBE, SHARED, UNIQUE_VALUE, WHOLE, describe_key
+from ..activity import Activity
 from ..freshness import expire_barriers
 from ..waiting.deadline import RETRY_SECONDS, Deadline, wait_for_write_lock
 
@@ -44,6 +45,10 @@ SHORT_WAIT_SECONDS = 0.02
 """The time for which a waiter may keep its private view."""
 RELEASE_SECONDS = 0.5
 """The longest time that a ROLLBACK waits for the release of its row locks."""
+PARENT_WAITS = 3
+"""The waits after which a COMMIT keeps its parents in their order, since it may never find all of them free."""
+NEWEST = 2**62
+"""The log index of a caller that needs no floors, since its base or apply makes sure that it misses nothing."""
 
 _Key = tuple[str, int]
 _FREE = LockAnswer(Reply.GRANTED)
@@ -56,6 +61,10 @@ class RowLocked(Exception):
     def __init__(self, locks: Sequence[RowLock], by: str) -> None:
         super().__init__(f"a row is locked by {by}")
         self.locks, self.by = locks, by
+
+    def as_timeout(self) -> LeaseTimeout:
+        """Return the error for a statement that does not wait."""
+        return LeaseTimeout(f"database is locked (NOWAIT): {self}")
 
 
 def rolled_back(why: str) -> TransactionConflict:
@@ -81,15 +90,8 @@ class RowLocks:
     The mutex guards what a report reads, so that no grant of an earlier leader is added behind a report.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        transaction: str,
-        deadline: Deadline,
-        describe: Callable[[str], Owner],
-        on_loss: Callable[[], object],
-    ) -> None:
-        self.name = _owner_name(transaction)
+    def __init__(self, node: Node, activity: Activity, deadline: Deadline) -> None:
+        self.name = _owner_name(activity.id)
         self.lost: LockAnswer | None = None
         self.waited = 0.0  # the seconds spent in calls to the lock manager
         self.flushed_floor = 0  # the highest floor of a lock that was unreported
@@ -97,8 +99,7 @@ class RowLocks:
         self.contended: Sequence[str] = ()  # under the lease: the tables in which others have locks
         self._node = node
         self._deadline = deadline
-        self._describe = describe
-        self._on_loss = on_loss
+        self._activity = activity
         self._mutex = threading.Lock()
         self._numbers = count(1)
         self._held: dict[_Key, int] = {}
@@ -132,12 +133,7 @@ class RowLocks:
 
     def missing(self, locks: Iterable[RowLock]) -> list[RowLock]:
         """Return those locks that are not held. Above the limit of rows, their table is locked instead."""
-        held, found = self._held, []
-        for lock in () if EVERYTHING[:2] in held else dict.fromkeys(locks):
-            table, key, mode = lock
-            has = held.get((table, key), 0) | held.get((table, WHOLE), 0)
-            if mode & ~(has | UNIQUE_VALUE) and not (has & LOCKED and mode in {PROBE, SHARED}):
-                found.append(lock)
+        held, found = self._held, _not_covered(dict.fromkeys(locks), self._held)
         if len(held) + len(found) <= lock_modes.MAX_ROWS:
             return found
         rows = self._rows + Counter(lock.table for lock in found if _is_row(lock.mode) and lock[:2] not in held)
@@ -197,6 +193,25 @@ class RowLocks:
                 floor = max(floor, answer.floor)
         return obstacles, floor
 
+    def acquire_parents(self, parents: Sequence[RowLock]) -> None:
+        """Take the shared locks of a COMMIT. It holds none while it waits, since others lock them in any order."""
+        mark, waits = self.begin_statement(), PARENT_WAITS if len(parents := self.missing(parents)) > 1 else 0
+        with suppress(LeaseTimeout):  # a wait for the write lease goes on below
+            for _ in range(waits):
+                obstacles, _ = self.acquire_free([[each] for each in parents], len(parents), NEWEST)
+                if (busy := next(compress(parents, obstacles), None)) is None:
+                    return
+                self.reduce(mark)
+                self.acquire([busy])
+        self.reduce(mark)
+        self.acquire(parents)
+
+    def verify(self, needed: Iterable[RowLock]) -> None:
+        """Raise TransactionConflict unless some locks are held. Without the lease, the lock manager must know it."""
+        for table, key, mode in _not_covered(needed, self._held if self._lease else self._granted):
+            if mode != PROBE:
+                raise rolled_back(f"it has lost its lock on {describe_key(table, key)} (please report this bug)")
+
     def _hold(self, locks: Iterable[RowLock]) -> list[_Key]:
         keys = []
         for table, number, mode in locks:
@@ -219,15 +234,34 @@ class RowLocks:
         """Give up the locks that were taken since ``mark``, unless they are ``needed``. The next request says so."""
         kept = {key for lock in needed if lock.mode != PROBE for key in (lock[:2], (lock.table, WHOLE))}
         with self._mutex:
-            changes = self._journal[mark:]
-            self._journal[mark:] = [change for change in changes if change[0] in kept]
-            for key, mode in reversed(changes):
-                if key not in kept and key in self._held:
-                    self._rows[key[0]] -= not mode and _is_row(self._held[key])
-                    _set(self._held, key, mode & self._held[key])
-                    if self._granted.get(key, 0) & ~mode:
-                        _set(self._granted, key, self._granted[key] & mode)
-                        self._reduced.append(RowLock(*key, mode))
+            for key in self._undo(mark, kept):
+                if self._granted.get(key, 0) & ~(mode := self._held.get(key, 0)):
+                    _set(self._granted, key, self._granted[key] & mode)
+                    self._reduced.append(RowLock(*key, mode))
+
+    def retake(self, mark: int, statements: Iterable[Sequence[RowLock]]) -> list[int]:
+        """Replace the locks since ``mark`` by those of some statements, and return each one's mark. Needs the lease.
+
+        What the lock manager has granted stays, and counts as taken by the current statement.
+        """
+        undone, marks = self._undo(mark), []
+        for locks in statements:
+            marks.append(self.begin_statement())
+            self._unreported += self._hold(self.missing(locks))
+        self.begin_statement()
+        self._hold(RowLock(*key, self._granted[key]) for key in undone if key in self._granted)
+        return marks
+
+    def _undo(self, mark: int, kept: Container[_Key] = ()) -> dict[_Key, None]:
+        """Return to the modes that were held at ``mark``, except for the ``kept`` keys. Return the other keys."""
+        changes, undone = self._journal[mark:], dict[_Key, None]()
+        self._journal[mark:] = [change for change in changes if change[0] in kept]
+        for key, mode in reversed(changes):
+            if key not in kept and key in self._held:
+                self._rows[key[0]] -= not mode and _is_row(self._held[key])
+                _set(self._held, key, mode & self._held[key])
+                undone[key] = None
+        return undone
 
     def send_reductions(self) -> None:
         """Tell the lock manager now which locks were given up."""
@@ -242,14 +276,19 @@ class RowLocks:
                 call = LockCall(self.describe(), Action.RELEASE, number=next(self._numbers))
                 self._node.lock_rows(call, 0.0, timeout=RELEASE_SECONDS)
             self._has_asked = False
-        self._describe, self._on_loss = Owner, tuple  # so that the transaction is freed without the garbage collector
 
     # ---- the write lease
 
     def begin_lease(self, session: WriteSession, *, is_new: bool) -> None:
-        """Learn which rows the others have, for a session that has just begun."""
-        self._lease, self.flushed_floor = session.claim, 0
-        self._listed = self._call(Action.LIST, (), is_new=is_new) if session.meets_locks or self._granted else _FREE
+        """Learn which rows the others have, for a session that has just begun. A failure ends the session."""
+        self._lease, self.flushed_floor, self._listed = session.claim, 0, _FREE
+        try:
+            if session.meets_locks or self._granted:
+                self._listed = self._call(Action.LIST, (), is_new=is_new)
+        except BaseException:
+            session.rollback()
+            self.end_lease()
+            raise
         self._others = {lock[:2] for lock in self._listed.locks}
         self.contended = sorted({table for table, _ in self._others})
 
@@ -280,12 +319,11 @@ class RowLocks:
         if highest:
             self._call(Action.WAIT, (), ids=[Ids(table, last + 1, 0) for table, last in highest.items()])
 
-    def drop_unreported(self, *, only_tables: bool = False) -> None:
-        """Forget the unreported locks, or only those on whole tables."""
+    def drop_unreported(self) -> None:
+        """Forget the unreported locks of a serializable transaction, whose revalidation takes all locks again."""
         for key in self._unreported:
-            if key[1] == WHOLE or not only_tables:
-                _set(self._held, key, self._granted.get(key, 0))
-        self._unreported = self._unreported if only_tables else []
+            _set(self._held, key, self._granted.get(key, 0))
+        self._unreported = []
 
     def end_lease(self) -> None:
         """Note that the session has ended."""
@@ -418,13 +456,13 @@ class RowLocks:
 
     def describe(self) -> Owner:
         """Describe the transaction."""
-        return self._describe(self.name)
+        return self._activity.describe(self.name)
 
     def lose(self, answer: LockAnswer) -> None:
         """Note that the locks are lost, and interrupt the running statement."""
         if not self._loses_only_its_place(answer):
             self.lost = answer
-            self._on_loss()
+            self._node.views.interrupt(self._activity)
 
     def report(self, term: int) -> None:
         """Report the locks to the leader of ``term``, unless it knows them. Raises OperationalError."""
@@ -485,6 +523,19 @@ def _pieces(items: Sequence[T]) -> Iterator[tuple[Sequence[T], bool]]:
     """Yield at least one piece that fits into a message, each with whether it is the last."""
     for start in range(0, len(items) or 1, MAX_LOCKS):
         yield items[start : start + MAX_LOCKS], start + MAX_LOCKS >= len(items)
+
+
+def _not_covered(locks: Iterable[RowLock], modes: Mapping[_Key, int]) -> list[RowLock]:
+    """Return those locks that the ``modes`` of their rows and tables do not include."""
+    found = []
+    for lock in () if EVERYTHING[:2] in modes else locks:
+        table, key, mode = lock
+        has = modes.get((table, key), 0)
+        if has != mode:
+            has |= modes.get((table, WHOLE), 0)
+            if mode & ~(has | UNIQUE_VALUE) and not (has & LOCKED and mode in {PROBE, SHARED}):
+                found.append(lock)
+    return found
 
 
 def _is_row(mode: int) -> bool:

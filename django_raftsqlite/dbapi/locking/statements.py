@@ -5,25 +5,31 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from itertools import compress, dropwhile, islice
+from itertools import dropwhile, islice
 
-from ...exceptions import LeaseTimeout
+import apsw
+
+from ...common.clock import monotonic
+from ...node.api import WriteSession
 from ...node.messages.locks import Action, Ids
-from ...sqlite.dry_run.locking import skipping
+from ...sqlite.dry_run.commands import Command, RecordRows
 from ...sqlite.dry_run.views import CommittedState
-from ...sqlite.entry import AccessSet, Candidates, NewIds, Result, Row, RowLock, Statement
+from ...sqlite.entry import AccessSet, Found, NewIds, Result, RowLock, Statement, result_digest
 from ...sqlite.errors import StatementError
-from ...sqlite.lock_modes import PROBE, WHOLE
-from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED
+from ...sqlite.lock_modes import PROBE
+from ...sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
+from ...sqlite.sql.narrowing import narrowed_write
+from ...sqlite.sql.selects import parse_locking_select
 from ...sqlite.text import MAX_CACHED_LENGTH, traits
+from ..errors import from_statement
 from .owner import RowLocked, RowLocks
+from .selection import Selection
+from .write_set import NOT_ROWS, Write
 
-SPARE_ROWS = 16
-"""The further rows that SKIP LOCKED offers to the lock manager at first, and the factor by which they grow."""
 PROBED_RUNS = 4
 """The runs after which a collision stands, although the row is written again and again."""
-NEWEST = 2**62
-"""The log index of a transaction whose base makes sure that it has seen everything."""
+FREE_RUNS = 4
+"""The runs that do not count as waiting. A slow statement may need them although nobody is in its way."""
 
 _READS_MORE = re.compile(r"\b(SELECT|FROM|IN|OR|CONFLICT)\b|--|/\*", re.IGNORECASE)
 _BY_KEY = re.compile(
@@ -32,59 +38,94 @@ _BY_KEY = re.compile(
 )
 
 
+class RolledBack(Exception):
+    """SQLite has rolled the whole transaction back for a statement's error, as with OR ROLLBACK."""
+
+
+def dry_run(session: WriteSession, contended: Sequence[str], command: Command) -> Result:
+    """Run a command under the write lease. A large write locks single rows near the ``contended`` tables."""
+    if contended and isinstance(command, Statement) and traits(command.sql).dml:
+        command = RecordRows(command, contended)
+    return session.execute(command)
+
+
 class LockingStatement:
     """One statement, with the ``outcome`` of its last dry run and the locks that were ``needed`` for that.
 
-    ``ids`` are those that the lock manager has given to the statement, in its ``term``.
+    As on PostgreSQL, it works on the rows that it found at its start. A write whose rerun finds others is restricted
+    to those, which changes ``statement``. A SELECT leaves that to its :class:`~.selection.Selection`.
 
-    A statement ``needs_barrier`` unless it depends only on the rows that it locks, whose floors make it current.
+    ``ids`` are those that the lock manager has given to the statement, in its ``term``. A statement ``needs_barrier``
+    unless it depends only on the rows that it locks, whose floors make it current.
     """
 
     outcome: Result | StatementError
 
     def __init__(self, statement: Statement, locks: RowLocks, *, nowait: bool = False, frees: bool = True) -> None:
-        self.statement = statement
+        self.statement = self._original = statement
         self.needed: Sequence[RowLock] = ()
         self.ids: Ids | None = None
-        self.term = 0
+        self.term = self.runs = 0
+        self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
         self.needs_barrier = self._key is None
         self._locks = locks
+        self.nowait = nowait
         self._action = Action.NOWAIT if nowait else Action.WAIT
         self._frees = frees  # whether the rows of earlier runs are freed if they no longer match
-        self._runs = 0
-        self._skips = FOR_UPDATE_SKIP_LOCKED in statement.sql and traits(statement.sql).verb == "SELECT"
-        self._skipped: dict[tuple[str, Row], None] = {}
-        self._spare = SPARE_ROWS
+        self._start: Found | None = None
+        self._picks = False
+        self._selection: Selection | None = None
+        if FOR_UPDATE_SKIP_LOCKED in statement.sql and FOR_UPDATE_SKIP_LOCKED in markers(statement.sql).values():
+            self._select(None)
+
+    def _select(self, found: Found | None) -> None:
+        if traits(sql := self.statement.sql).verb == "SELECT" and (select := parse_locking_select(sql)):
+            self._selection = Selection(self.statement, select, found)
 
     def run(self, execute: Callable[[Statement], Result]) -> None:
         """Do a dry run."""
-        self._runs += 1
-        statement = self.statement
+        self.runs += 1
+        if self._start is not None and self._selection is None:
+            self._select(self._start)
+        began = monotonic()
         try:
-            skips = self._skips and statement.expect is None
-            self.outcome = execute(skipping(statement, self._skipped, self._spare) if skips else statement)
-            self.needed = self.outcome.access_set.locks if self.outcome.access_set else ()
+            self.outcome = execute(self.statement) if self._selection is None else self._selection.run(execute)
         except StatementError as error:
-            self.outcome, self.needed = error, error.locks
-        if self._runs > PROBED_RUNS:
+            self.outcome = error
+        self.free_seconds = monotonic() - began if self.runs <= FREE_RUNS else 0.0
+        self.needed = self.outcome.access_set.locks if self.outcome.access_set else ()
+        if self.runs > PROBED_RUNS:
             self.needed = [lock for lock in self.needed if lock.mode != PROBE]
 
     @property
     def access_set(self) -> AccessSet | None:
-        """The access set of the last run."""
+        """The access set of the last run, unless that has failed."""
         return self.outcome.access_set if isinstance(self.outcome, Result) else None
+
+    def check_outcome(self, *, in_transaction: bool) -> None:
+        """Raise the error of an interrupted run, or RolledBack if SQLite is no longer ``in_transaction``."""
+        if isinstance(error := self.outcome, StatementError):
+            if error.code & 0xFF == apsw.SQLITE_INTERRUPT:
+                self._locks.check()
+                raise from_statement(error) from error
+            if not in_transaction:
+                raise RolledBack
+
+    def as_write(self, *, changes_rows: bool) -> Write:
+        """Return the last run as an item of the write set."""
+        statement = self.statement
+        if changes_rows and isinstance(self.outcome, Result):
+            statement = statement._replace(expect=result_digest(0, self.outcome))
+        return Write(statement, self.access_set or NOT_ROWS, self._locks.statement_mark, changes_rows)
 
     def lacked_barrier(self, committed: CommittedState) -> bool:
         """Return whether the last run must be repeated, because it may have missed a row that it does not lock."""
-        found = self.access_set
-        if self._key is None or (found is not None and found.quick and not self._key):
+        access_set = self.access_set
+        rows = access_set.rows if access_set is not None and access_set.is_row_local else None
+        if self._key is None or (rows is not None and not self._key):
             return False
-        table = (
-            committed.catalog.keys_of(committed.reader, found.rows[0][0])
-            if found and found.quick and found.rows
-            else None
-        )
+        table = committed.catalog.keys_of(committed.reader, rows[0][0]) if rows else None
         if table is None or table.automatic != self._key:
             self._key, self.needs_barrier = None, True
         return self.needs_barrier
@@ -98,9 +139,16 @@ class LockingStatement:
 
     def lock(self, applied: int, on_wait: Callable[[], object] | None = None) -> bool:
         """Take the locks of a run that saw the log up to ``applied``. Return False if it must be repeated."""
-        access_set = self.access_set
-        if access_set is not None and access_set.candidates is not None:
-            return self._choose(access_set, access_set.candidates, applied)
+        outcome, found = self.outcome, self.outcome.access_set and self.outcome.access_set.found
+        if self._selection is not None:
+            if self._selection.skips and found and isinstance(outcome, Result):
+                is_final = self._selection.lock_free_rows(outcome, self._locks, applied)
+                self.needed = outcome.access_set.locks if outcome.access_set else ()
+                return is_final
+        elif self._start is None:
+            self._start = found
+        elif self._changes_scope(self._start, found):
+            return False
         try:
             return not self.needed or self.wait_for(self.needed, applied, on_wait) <= applied
         except RowLocked as blocked:
@@ -108,6 +156,18 @@ class LockingStatement:
                 kept = (lock for lock in blocked.locks if not _is_among(lock, used) or self._locks.may_be_held(lock))
                 blocked.locks = [lock._replace(mode=PROBE) if _is_among(lock, used) else lock for lock in kept]
             raise
+
+    def _changes_scope(self, start: Found, found: Found | None) -> bool:
+        """Restrict a write whose rerun may have met new rows. Let it start over if a row that it picked is gone."""
+        if self.statement is self._original:
+            if found is None or not set(found.keys) <= set(start.keys):
+                sql, self._picks = narrowed_write(self.statement.sql, start.columns[""], start.keys)
+                self.statement = self.statement._replace(sql=sql)
+                return True
+        elif self._picks and found is not None and len(found.keys) < len(start.keys):
+            self.statement, self._start = self._original, None
+            return True
+        return False
 
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
         """Take some locks of the last run, and return their floor."""
@@ -127,43 +187,13 @@ class LockingStatement:
         self.needed = [lock for lock in self.needed if lock.mode != PROBE]
         return answer.floor <= applied
 
-    def _choose(self, access_set: AccessSet, candidates: Candidates, applied: int) -> bool:
-        """Lock the first free rows for SKIP LOCKED, and leave only those in the outcome."""
-        names, offset, limit = candidates
-        locks = iter(access_set.locks)
-        groups = [list(islice(locks, len(each))) for each in names]
-        wanted = len(groups) if limit is None else offset + limit
-        try:
-            obstacles, floor = self._locks.acquire_free(groups, wanted, applied)
-        except LeaseTimeout:  # while another transaction keeps the write lease, all rows count as locked
-            self._locks.confirm()
-            obstacles, floor = [], 0
-        free = [place for place, obstacle in enumerate(obstacles) if obstacle is None]
-        known = len(self._skipped)
-        for group, named, obstacle in zip(groups, names, obstacles, strict=False):
-            if obstacle is not None and obstacle.key != WHOLE:
-                alias, key = named[group.index(obstacle)]
-                self._skipped[alias, tuple(key)] = None
-        may_be_more = len(self._skipped) > known and (limit is None or len(groups) == wanted + self._spare)
-        if len(free) < wanted and may_be_more:
-            self._spare *= SPARE_ROWS
-            return False
-        result = self.outcome
-        assert isinstance(result, Result)
-        chosen = set(free[offset:])
-        is_kept = [place in chosen for place, group in enumerate(groups) for _ in group]
-        self.needed, rows = list(compress(access_set.locks, is_kept)), list(compress(access_set.rows, is_kept))
-        result.rows = [result.rows[place] for place in free[offset:]]
-        result.access_set = access_set._replace(locks=self.needed, rows=rows, candidates=None)
-        return floor <= applied
-
     def _free_unmatched(self, wanted: Sequence[RowLock] = ()) -> None:
         """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
 
         The same request takes the latter again, unless it has to wait. So rows are locked in their order.
         In a crowd, nothing is freed, and that order can break.
         """
-        if self._frees and (self._runs > 1 or self._skips):
+        if self._frees and (self.runs > 1 or self._selection is not None):
             missing = set(self._locks.missing(wanted))
             later = set(islice(dropwhile(lambda lock: lock not in missing, wanted), 1, None))
             self._locks.reduce(self._locks.statement_mark, (lock for lock in self.needed if lock not in later))

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
 from itertools import chain, groupby, pairwise
 from operator import xor
 
 from ...exceptions import InternalError
-from ...sqlite.dry_run.locking import REPLAY
+from ...sqlite.dry_run.commands import Replay
 from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import (
     AccessSet,
+    Base,
     CheckedRows,
     NewIds,
     Preconditions,
@@ -29,8 +30,10 @@ from ...sqlite.entry import (
 from ...sqlite.errors import StatementError
 from ...sqlite.lock_modes import SHARED
 from ...sqlite.replay.write_sets import hash_rows
+from ...sqlite.sql.table_keys import TableKeys
 from ...sqlite.text import shortened
-from ..pinning import CannotPin, pin
+from ..pinning import CannotPin, has_automatic_ids, pin
+from ..transaction import Savepoint
 from .merging import merged, pinned_statement
 from .owner import rolled_back
 
@@ -39,13 +42,15 @@ MERGE_AT = 100
 MAX_BYTES = 64 * 1024 * 1024
 """The size of the pinned values from which further writes keep their own SQL."""
 TOO_LARGE = "its statements or rows exceed 64 MiB"
+NOT_ROWS = AccessSet(unrepeatable="it has changed more than rows")
+"""The access set of a pragma, or of a change of the schema that locks no table."""
 
 
 @dataclass(slots=True, eq=False)
 class Write:
     """A write or a locking read, or several that were merged.
 
-    - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a quick one.
+    - ``statement`` repeats a write that has no pinned form, and ``encoded`` has the statements of a row-local one.
     - ``ran`` is the original statement, while that is what the speculative connection has run. ``ids`` are those that
       it got there.
     - ``renewed`` is the access set of a large statement's run that recorded all rows.
@@ -70,12 +75,12 @@ class Write:
         pinned = self.access_set.pinned
         if self.encoded:
             return [*map(make_statement, unpack(self.encoded))]
-        if self.access_set.quick:
+        if self.access_set.is_row_local:
             return [*merged([(self.statement, pinned)])] if pinned else []
         return [pinned_statement(self.statement, pinned, pinned.values) if pinned else self.statement]
 
     def encode(self) -> bytes:
-        """Return the parameter with which REPLAY repeats a quick write, or no bytes if that changes nothing."""
+        """Return the bytes by which a Replay repeats a row-local write, or no bytes if that changes nothing."""
         if self.access_set.pinned and not self.encoded:
             self.encoded = _encoded(self.replayed())
         return self.encoded
@@ -84,49 +89,73 @@ class Write:
 class WriteSet:
     """The writes of one transaction, in order. The thread that runs the transaction owns the object.
 
-    ``irregular`` has those that are not quick. They may depend on other rows than their own, so each replay compares
-    their changes, and they are committed under the write lease.
+    ``dependent`` has those that are not row-local. They may depend on other rows than their own, so each replay
+    compares their changes, and they are committed under the write lease. ``base`` is the state on which the
+    speculative connection last ran them all. The marks of the open ``savepoints`` are places in ``writes``.
+
+    ``given_ids`` has the automatic ids that the application may know, even after a rollback.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, savepoints: list[Savepoint]) -> None:
         self.writes: list[Write] = []
-        self.irregular: list[Write] = []
-        self.size = 0
-        self.unmerged = 0
-        self._tables: dict[str, tuple[int, str]] = {}  # the hash of each one's definition, and the query for a row
+        self.dependent: list[Write] = []
+        self.savepoints = savepoints
+        self.given_ids: dict[NewIds, object] = {}
+        self.base: Base | None = None
+        self.size = self.unmerged = 0
+        self.may_violate_foreign_keys = False
+        self._tables: dict[str, tuple[int, TableKeys]] = {}  # with the hash of each one's definition
         self._highest_ids: dict[str, int] = {}
         self._first: tuple[int, bytes, int] | None = None  # the log index, lineage and schema at the first write
 
+    def locks(self) -> Iterator[RowLock]:
+        """Yield the locks on which the writes and the locking reads rely."""
+        return chain.from_iterable(write.access_set.locks for write in self.writes)
+
     @property
-    def doubt(self) -> str:
+    def has_escalated(self) -> bool:
+        """Whether a large statement has locked tables, only because nobody has asked for its rows."""
+        return any(write.access_set.escalated for write in self.dependent)
+
+    @property
+    def unrepeatable(self) -> str:
         """The reason why a replay might give other results although the locks were held, or ""."""
-        return next((each.access_set.doubt for each in self.irregular if each.access_set.doubt), "")
+        return next((each.access_set.unrepeatable for each in self.dependent if each.access_set.unrepeatable), "")
 
     def add(self, write: Write) -> None:
         """Append a write."""
         if (pinned := write.access_set.pinned) is not None:
-            if write.access_set.quick and len(pinned.values) > pinned.width * len(write.access_set.rows) > 0:
+            if write.access_set.is_row_local and len(pinned.values) > pinned.width * len(write.access_set.rows) > 0:
                 raise InternalError("a pinned write names rows that are not locked. This is a bug: please report it")
             self.size += sum([len(each) if isinstance(each, str | bytes) else 8 for each in pinned.values])
             if self.size > MAX_BYTES and write.ran is not None:
-                write.access_set = write.access_set._replace(pinned=None, quick=False, rows=(), doubt=TOO_LARGE)
+                write.access_set = write.access_set._replace(
+                    pinned=None, is_row_local=False, rows=(), unrepeatable=TOO_LARGE
+                )
         if (ids := write.ids) is not None:
             self._highest_ids[ids.table] = max(ids.last, self._highest_ids.get(ids.table, 0))
         self.writes.append(write)
         self.unmerged += 1
-        if not write.access_set.quick:
-            self.irregular.append(write)
+        if not write.access_set.is_row_local:
+            self.dependent.append(write)
 
     def truncate(self, length: int) -> list[Write]:
         """Remove and return the writes from a position on."""
         removed = self.writes[length:]
         del self.writes[length:]
-        del self.irregular[len(self.irregular) - sum(not each.access_set.quick for each in removed) :]
+        del self.dependent[len(self.dependent) - sum(not each.access_set.is_row_local for each in removed) :]
         return removed
 
     def begin(self, committed: CommittedState) -> None:
         """Note the state on which a statement is about to run."""
         self._first = self._first or (committed.applied, committed.catalog.lineage, committed.catalog.definitions)
+
+    def note_own_ids(self, statement: Statement, result: Result) -> NewIds | None:
+        """Record the ids that SQLite has chosen without the lock manager. Return those that its counter must pass."""
+        if (ids := result.new_ids) is None or (is_automatic := has_automatic_ids(statement, ids)) is False:
+            return None
+        self.given_ids[ids] = False
+        return ids if is_automatic and ids.reservable else None
 
     def read_before(self, rows: Iterable[tuple[str, Row, object]], committed: CommittedState) -> list[int]:
         """Return the hashes of a statement's rows, as they are committed."""
@@ -136,7 +165,7 @@ class WriteSet:
             keys = catalog.keys_of(reader, table)
             if keys is None:
                 raise rolled_back(f"the table {table} was dropped while it was open")
-            self._tables[table] = catalog.hash_of(reader, table), keys.select_by_key
+            self._tables[table] = catalog.hash_of(reader, table), keys
             hashes.append(hash_rows(reader, keys.select_by_key, [key]))
         return hashes
 
@@ -146,7 +175,7 @@ class WriteSet:
         for write in self.writes:
             if committed is not None and not _is_checked(write):
                 write.before = self.read_before(write.access_set.rows, committed)
-            if write.ids is not None and not (write.access_set.quick or write.access_set.pinned):
+            if write.ids is not None and not (write.access_set.is_row_local or write.access_set.pinned):
                 try:
                     write.statement = write.statement._replace(
                         sql=pin(write.statement, write.ids) or write.statement.sql
@@ -166,23 +195,27 @@ class WriteSet:
             self.add(write)
         return writes
 
-    def merge(self, marks: list[int]) -> list[int]:
-        """Merge quick neighbours if there are enough new writes, but not across ``marks``. Return the new marks."""
+    def merge(self) -> None:
+        """Merge row-local neighbours if there are enough new writes, but not across savepoints."""
         if self.unmerged < MERGE_AT:
-            return marks
+            return
         writes: list[Write] = []
         moved = []
-        for start, end in pairwise([0, *marks, len(self.writes)]):
+        for start, end in pairwise(self.marks()):
             for (can_merge, _), group in groupby(self.writes[start:end], lambda w: (_can_merge(w), _is_checked(w))):
                 neighbours = list(group)
                 writes += [_joined(neighbours)] if can_merge else neighbours
             moved.append(len(writes))
         self.writes, self.unmerged = writes, 0
-        return moved[:-1]
+        self.savepoints[:] = [each._replace(mark=mark) for each, mark in zip(self.savepoints, moved, strict=False)]
+
+    def marks(self) -> list[int]:
+        """Return the places at which the writes begin, each savepoint begins, and the writes end."""
+        return [0, *(savepoint.mark for savepoint in self.savepoints), len(self.writes)]
 
     def replay(
         self,
-        execute: Callable[[Statement], Result],
+        execute: Callable[[Statement | Replay], Result],
         writes: Iterable[Write],
         *,
         is_same_state: bool,
@@ -192,14 +225,14 @@ class WriteSet:
 
         If the run ``renews`` access sets, each statement that has locked whole tables keeps the new one.
         """
-        for is_quick, group in groupby(writes, lambda write: write.access_set.quick):
+        for is_row_local, group in groupby(writes, lambda write: write.access_set.is_row_local):
             neighbours = list(group)
             try:
-                if not is_quick:
+                if not is_row_local:
                     for write in neighbours:
                         found = _repeat(execute, write, is_same_state=is_same_state)
                         write.renewed = found if renews and write.access_set.escalated else None
-                elif not execute(Statement(REPLAY, [*filter(None, map(Write.encode, neighbours))], 0, 0)).rowcount:
+                elif not execute(Replay([*filter(None, map(Write.encode, neighbours))])).rowcount:
                     raise rolled_back("another writer has changed one of its rows")
             except StatementError as error:
                 raise rolled_back(f"its writes failed when they were repeated ({error})") from error
@@ -220,18 +253,28 @@ class WriteSet:
         """Return what apply must find before and after the writes."""
         assert self._first is not None
         before: dict[str, dict[Row, int]] = {}
-        after: dict[tuple[str, Row], int] = {}
+        after: dict[str, dict[Row, int]] = {}
         for write in self.writes:
             for (table, key, _), hashed in zip(write.access_set.rows, write.before, strict=False):
                 before.setdefault(table, {}).setdefault(tuple(key), hashed)
-            after.update(
-                ((table, tuple(key)), left) for table, key, left in write.access_set.rows if left is not None
-            )
+            for table, key, left in write.access_set.rows:
+                if left is not None and table in self._tables:
+                    after.setdefault(table, {})[_row_of(self._tables[table][1], key)] = left
         tables = []
-        for table, rows in before.items():
-            left = None if self.irregular else reduce(xor, (after.get((table, key), rows[key]) for key in rows))
-            tables.append(CheckedRows(table, *self._tables[table], list(rows), reduce(xor, rows.values()), left))
+        for table, hashes in before.items():
+            (definition, keys), written = self._tables[table], after.get(table, {})
+            # Apply finds one row for all spellings of a key, so each row is named once.
+            rows = {_row_of(keys, key): (key, hashed) for key, hashed in reversed(hashes.items())}
+            is_comparable = keys.identity.is_exact and not self.dependent
+            left = reduce(xor, (written.get(row, rows[row][1]) for row in rows)) if is_comparable else None
+            named, hashed = [key for key, _ in rows.values()], reduce(xor, (each for _, each in rows.values()))
+            tables.append(CheckedRows(table, definition, keys.select_by_key, named, hashed, left))
         return Preconditions(owner, *self._first, tables)
+
+
+def _row_of(table: TableKeys, key: Row) -> Row:
+    """Return the same value for all spellings of a primary key, if its collation is known."""
+    return tuple(key) if table.is_named_by_rowid or not table.identity.is_exact else table.identity.compared(key)
 
 
 def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_state: bool) -> AccessSet:
@@ -244,7 +287,7 @@ def _repeat(execute: Callable[[Statement], Result], write: Write, *, is_same_sta
 
 
 def _can_merge(write: Write) -> bool:
-    return write.access_set.quick and (write.access_set.pinned is not None or not write.encoded)
+    return write.access_set.is_row_local and (write.access_set.pinned is not None or not write.encoded)
 
 
 def _is_checked(write: Write) -> bool:
@@ -256,7 +299,7 @@ def _joined(writes: list[Write]) -> Write:
     access_set = AccessSet(
         [lock for each in access_sets for lock in each.locks],
         [reference for each in access_sets for reference in each.references],
-        quick=True,
+        is_row_local=True,
         rows=[row for each in access_sets for row in each.rows],
     )
     encoded = _encoded(merged((each.statement, each.access_set.pinned) for each in writes if each.access_set.pinned))

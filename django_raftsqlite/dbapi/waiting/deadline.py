@@ -67,6 +67,8 @@ class Deadline:
         """Leave out some seconds in which the statement did not wait, but worked."""
         if self._ends is not None:
             self._ends += seconds
+        if self._rows_end is not None:
+            self._rows_end += seconds
 
     def for_statement(self) -> float:
         """Return the end of all waits."""

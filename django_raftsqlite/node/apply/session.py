@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 from ...common.interruptions import on_interruption
 from ...exceptions import LeaseTimeout, OperationalError, Unavailable
-from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Statement, Status
+from ...sqlite.dry_run.commands import Command, statement_of
+from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import LeaseLost, LockTimeouts, Urgency
 from ..cluster.lease import LeaseQueue, WriteLock
@@ -59,18 +60,18 @@ class LocalSession:
     def claim(self) -> bytes:
         return self._write_lock.claim
 
-    def execute(self, statement: Statement) -> Result:
-        (result,) = self.repeat([statement])
+    def execute(self, command: Command) -> Result:
+        (result,) = self.repeat([command])
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
+    def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         if self._over:
             raise LeaseLost("the transaction is over")
-        if statements:
-            self._write_lock.last = statements[-1].sql
-        results, self._in_transaction = self._arbiter.execute(self._write_lock, statements)
+        if commands:
+            self._write_lock.last = statement_of(commands[-1]).sql
+        results, self._in_transaction = self._arbiter.execute(self._write_lock, commands)
         if results and self._lease_queue.awaited and isinstance(results[-1], Result):
             results[-1].awaited = True
         return results

@@ -1,4 +1,4 @@
-"""The sharing of SQLite's single writer between dry runs and the applier, which has priority."""
+"""The sharing of SQLite's single writer between the speculative connection and the applier, which has priority."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 import apsw
 
 from ...common.interruptions import Condition, is_interruption, on_interruption
-from ...sqlite.dry_run.locking import REPLAY
+from ...sqlite.dry_run.commands import Command, Replay, statement_of
 from ...sqlite.dry_run.speculative import SpeculativeConnection
 from ...sqlite.entry import (
     Base,
@@ -18,7 +18,6 @@ from ...sqlite.entry import (
     RequestId,
     Result,
     SeenChanges,
-    Statement,
     Status,
     decode_transaction,
     result_digest,
@@ -39,7 +38,7 @@ A new transaction runs on top of the pending COMMITs' changes. Whenever one COMM
 connection must run all the others again, so the limit bounds that repeated work.
 """
 
-MAX_WORK_SECONDS = 0.05  # If a transaction took longer in the dry run, or its encoding is larger, then the next
+MAX_WORK_SECONDS = 0.05  # If a transaction ran for longer, or its encoding is larger, then the next
 MAX_PENDING_BYTES = 64 * 1024  # transaction waits until it is applied, which is quicker than running it again.
 
 PINNED_SHARE = 0.2
@@ -91,11 +90,11 @@ class WriterArbiter:
         return self._write_lock
 
     def is_idle(self, write_lock: WriteLock) -> bool:
-        """Return whether the holder's dry run is open, and between two statements. Any thread."""
+        """Return whether the holder's transaction is open, and between two statements. Any thread."""
         return self._write_lock is write_lock and not write_lock.timer.busy
 
     def enter(self, write_lock: WriteLock, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
-        """Begin or restart a transaction's dry run, and return the state on which the transaction is based.
+        """Begin or restart a transaction on the speculative connection, and return its base.
 
         That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
         applier, or for a COMMIT that must be applied first. ``left()`` returns the seconds that remain for the wait.
@@ -109,7 +108,7 @@ class WriterArbiter:
                     self._write_lock.lost = (
                         self._write_lock.lost or "another transaction of this node got the write lease"
                     )
-                self._undo_dry_runs()
+                self._roll_back()
             self._write_lock = write_lock
             write_lock.timer.enter_speculation()
             write_lock.timer.begin_work()
@@ -127,7 +126,7 @@ class WriterArbiter:
             finally:
                 write_lock.timer.end_work(replayed=0.0)
 
-    def execute(self, write_lock: WriteLock, statements: Sequence[Statement]) -> tuple[list[Ran], bool]:
+    def execute(self, write_lock: WriteLock, commands: Sequence[Command]) -> tuple[list[Ran], bool]:
         """Run statements speculatively, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled the speculative
@@ -136,17 +135,17 @@ class WriterArbiter:
         """
         results: list[Ran] = []
         with self._mutex, _Working(self, write_lock) as work:
-            for statement in statements:
-                running = self._running = Running(statement.sql, meant=self._speculative.changed_schema)
+            for command in commands:
+                running = self._running = Running(statement_of(command).sql, meant=self._speculative.changed_schema)
                 try:
-                    result = self._speculative.execute(statement)
+                    result = self._speculative.execute(command)
                     if running.stopped is not None:  # the interrupt came during the statement's last step
                         raise StatementError(apsw.SQLITE_INTERRUPT, running.stopped)
                     results.append(result)
                 except StatementError as error:
                     interrupted = error.code & 0xFF == apsw.SQLITE_INTERRUPT
                     if interrupted or running.stopped is not None:
-                        self._undo_dry_runs()
+                        self._roll_back()
                     if running.stopped is not None:  # even if a function failed before SQLite could stop
                         why = running.stopped if interrupted else error.message
                         results.append(StatementError(apsw.SQLITE_INTERRUPT, why))
@@ -154,7 +153,7 @@ class WriterArbiter:
                     if self._committing and error.code & 0xFF == apsw.SQLITE_CONSTRAINT:
                         # The cause may be a row that no read can find yet, and that may never be committed.
                         write_lock.needs_committed = True
-                        self._undo_dry_runs()
+                        self._roll_back()
                     if write_lock.lost is not None or write_lock.moved:
                         self._check(write_lock)
                     results.append(error)
@@ -162,12 +161,12 @@ class WriterArbiter:
                         break
                 finally:
                     self._running = None
-            if write_lock.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(statements, results):
+            if write_lock.timer.timeouts.yields == Yields.BUSY and _is_cheap_to_replay(commands, results):
                 work.replayed = PINNED_SHARE
             return results, self._speculative.in_transaction
 
     def limit(self, *, wanted: bool) -> str | None:
-        """Interrupt the statement in the dry run if it has exceeded a time limit. Never waits. Loop thread.
+        """Interrupt the running statement if it has exceeded a time limit. Never waits. Loop thread.
 
         ``wanted`` means that other writers are waiting for the write lease. Return None, unless the statement ignores
         the interrupt, as happens inside a SQL function. The speculative connection is then unusable, and the result
@@ -190,16 +189,16 @@ class WriterArbiter:
             return bool(self._speculative.deferred_violations())
 
     def leave(self, write_lock: WriteLock) -> None:
-        """Roll the holder's dry run back if it is open. Never raises. Call from the transaction's thread."""
+        """Roll the holder's transaction back if it is open. Never raises. Call from the transaction's thread."""
         if self._write_lock is not write_lock:
-            return  # only this thread can begin this dry run, and other threads may hold the mutex for long
+            return  # only this thread can begin it there, and other threads may hold the mutex for long
         with self._mutex:
             if self._write_lock is write_lock:
                 self._speculative.undo()
                 self._write_lock = None
 
     def seen(self, write_lock: WriteLock) -> SeenChanges | None:
-        """Return a digest of the changes that the transaction has made in the dry run, or None if none is available.
+        """Return a digest of the changes that the transaction has made, or None if none is available.
 
         The applier later uses the digest to check that applying the log entry makes the same changes. Raises Moved or
         LeaseLost.
@@ -253,7 +252,7 @@ class WriterArbiter:
 
     @contextmanager
     def apply(self) -> Iterator[Callable[[Iterable[tuple[RequestId, Outcome]]], None]]:
-        """Roll the dry run back, and block all transactions while the applier writes in the ``with`` block.
+        """Roll the speculative connection back, and block all transactions while the applier writes in the block.
 
         Yield a callback, which the applier calls with the outcomes of the applied requests. The callback removes
         those requests from the pending COMMITs.
@@ -307,7 +306,7 @@ class WriterArbiter:
 
     @contextmanager
     def _preempting(self) -> Iterator[None]:
-        """Hold the mutex with the dry run rolled back, interrupting any statement that is running there."""
+        """Hold the mutex with the speculative connection rolled back, interrupting any running statement."""
         on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=INTERRUPT_INTERVAL_SECONDS):
             write_lock = self._write_lock
@@ -315,7 +314,7 @@ class WriterArbiter:
                 write_lock.moved = True
                 self._speculative.interrupt()
         try:
-            self._undo_dry_runs()
+            self._roll_back()
             yield
         finally:
             self._mutex.release()
@@ -362,7 +361,7 @@ class WriterArbiter:
             raise
 
     def _stack(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
-        """Prepare the dry run of a new transaction on top of the pending COMMITs, and return the transaction's base.
+        """Begin a new transaction on top of the pending COMMITs, and return the transaction's base.
 
         The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
         wait until some of the COMMITs are applied.
@@ -404,7 +403,7 @@ class WriterArbiter:
         self._speculative.keep()
         return True
 
-    def _undo_dry_runs(self) -> None:
+    def _roll_back(self) -> None:
         if self._write_lock is not None:
             self._write_lock.moved = True
         self._speculative.rollback()
@@ -426,15 +425,16 @@ class WriterArbiter:
         self._check(write_lock)
 
 
-def _is_cheap_to_replay(statements: Sequence[Statement], results: list[Ran]) -> bool:
+def _is_cheap_to_replay(commands: Sequence[Command], results: list[Ran]) -> bool:
     """Return whether a new statement has run that a read committed transaction leaves out or pins when it replays."""
-    if not results or statements[-1].expect is not None or statements[-1].sql == REPLAY:
+    if not results or isinstance(commands[-1], Replay) or statement_of(commands[-1]).expect is not None:
         return False
-    return isinstance(results[-1], StatementError) or results[-1].access_set is None or results[-1].access_set.quick
+    access_set = None if isinstance(results[-1], StatementError) else results[-1].access_set
+    return access_set is None or access_set.is_row_local
 
 
 class _Working:
-    """A context manager that reports a dry run's work to its timer. Use under WriterArbiter's mutex.
+    """A context manager that reports a transaction's work to its timer. Use under WriterArbiter's mutex.
 
     Entering raises Moved or LeaseLost if the holder's transaction is no longer on the speculative connection.
     This is a class rather than a generator because a class is faster, and every statement uses one.
@@ -460,5 +460,5 @@ class _Working:
             return
         if isinstance(exc_info[1], apsw.InterruptError):
             # Even if the interrupt was meant for the previous statement, the transaction is run again.
-            self._arbiter._undo_dry_runs()
+            self._arbiter._roll_back()
             self._arbiter._check(self._write_lock)

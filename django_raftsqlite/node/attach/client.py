@@ -16,7 +16,8 @@ from ...common.interruptions import InternalTimeoutError, is_interruption, on_in
 from ...common.processes import describe_silence
 from ...common.shortages import PAUSE_SECONDS, is_shortage, outlives_shortages, start_thread
 from ...exceptions import HostLost, OperationalError
-from ...sqlite.entry import Base, Outcome, Result, Statement, decode_outcome, statement_to_builtins
+from ...sqlite.dry_run.commands import Command, encode_command
+from ...sqlite.entry import Base, Outcome, Result, decode_outcome
 from ...sqlite.errors import StatementError
 from ..api import NOBODY, UNLIMITED, Author, Availability, Backend, LeaseLost, LockTimeouts, NodeConfig, Urgency
 from ..requests import Request
@@ -314,14 +315,14 @@ class AttachedSession:
         self.claim = claim
         self.meets_locks = meets_locks
 
-    def execute(self, statement: Statement) -> Result:
-        (result,) = self.repeat([statement])
+    def execute(self, command: Command) -> Result:
+        (result,) = self.repeat([command])
         if isinstance(result, StatementError):
             raise result
         return result
 
-    def repeat(self, statements: Sequence[Statement]) -> list[Result | StatementError]:
-        message = ["run", [statement_to_builtins(statement) for statement in statements]]
+    def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
+        message = ["run", [*map(encode_command, commands)]]
         results, self._in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 

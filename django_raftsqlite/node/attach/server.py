@@ -15,7 +15,8 @@ from ... import __version__
 from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError
 from ...common.shortages import is_reserved, log_shortage, outlives_shortages, start_thread
-from ...sqlite.entry import ItemKind, encode_outcome, make_statement
+from ...sqlite.dry_run.commands import decode_command
+from ...sqlite.entry import ItemKind, encode_outcome
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
 from ..api import Author, LockTimeouts, Moved
@@ -261,10 +262,10 @@ class _Connection:
         self._session = self._host.begin_turn(write_lock, pragmas, timeout=timeout)
         return tuple(self._session.base), self._session.claim, self._session.meets_locks
 
-    def _run(self, statements: list[Any]) -> Any:
-        """Run the statements in the session. Return the results, and whether the transaction is still open."""
+    def _run(self, commands: list[Any]) -> Any:
+        """Run the commands in the session. Return the results, and whether the transaction is still open."""
         session = self._need_session()
-        results = session.repeat([make_statement(statement) for statement in statements])
+        results = session.repeat([decode_command(*command) for command in commands])
         return [wire.encode_ran(result) for result in results], session.in_transaction
 
     def _resume(self) -> Any:

@@ -23,7 +23,7 @@ from ...common.clock import monotonic
 from ...common.interruptions import InternalTimeoutError, raise_if_interruption
 from ...sqlite.entry import (
     AccessSet,
-    Candidates,
+    Found,
     ItemKind,
     NewIds,
     Pinned,
@@ -40,7 +40,7 @@ from ..api import Ended, LeaseLost, Moved
 from ..messages.locks import Access
 from ..requests import OriginClosed, Request
 
-PROTOCOL = 14
+PROTOCOL = 15
 
 SOCKET_NAME = "socket"
 MAX_SOCKET_PATH = 103  # sun_path has 104 bytes on macOS and 108 on Linux, including a NUL.
@@ -308,7 +308,7 @@ def decode_request(value: Sequence[Any]) -> Request:
 def encode_ran(ran: Result | StatementError) -> Any:
     """Return a statement's result or error as built-in types."""
     if isinstance(ran, StatementError):
-        return ran.code, ran.message, ran.kind, ran.locks
+        return ran.code, ran.message, ran.kind, ran.access_set
     return encode_result(ran), ran.new_ids, ran.access_set, ran.awaited
 
 
@@ -316,16 +316,21 @@ def decode_ran(value: Any) -> Result | StatementError:
     """Return the result or error that :func:`encode_ran` encoded as ``value``."""
     if isinstance(value[0], int):
         error = StatementError(*value[:3])
-        error.locks = [*map(RowLock._make, value[3])]
+        error.access_set = _decode_access_set(value[3])
         return error
-    result, new_ids, access_set = decode_result(value[0]), value[1], value[2]
+    result, new_ids = decode_result(value[0]), value[1]
     assert result is not None
-    result.new_ids, result.awaited = new_ids and NewIds(*new_ids), value[3]
-    if access_set is not None:
-        locks, references, pinned, candidates, *rest = access_set
-        named = pinned and Pinned(*pinned), candidates and Candidates(*candidates)
-        result.access_set = AccessSet([*map(RowLock._make, locks)], references, *named, *rest)
+    result.new_ids, result.access_set = new_ids and NewIds(*new_ids), _decode_access_set(value[2])
+    result.awaited = value[3]
     return result
+
+
+def _decode_access_set(value: Any) -> AccessSet | None:
+    if value is None:
+        return None
+    locks, references, pinned, found, *rest = value
+    named = pinned and Pinned(*pinned), found and Found(found[0], [*map(tuple, found[1])])
+    return AccessSet([*map(RowLock._make, locks)], references, *named, *rest)
 
 
 _NAMED: dict[str, Any] = {each.__name__: each for each in (OriginClosed, Moved, LeaseLost, Ended, HostBusy)} | {

@@ -1,7 +1,8 @@
-"""The dry run of a transaction before it is replicated. Nothing here can commit.
+"""The dry runs of a transaction's statements, before it is replicated. Nothing here can commit.
 
 - ``speculative`` is the connection of the transaction that has the write lease, and ``views`` has those of all
   others.
+- ``commands`` has what a transaction can ask of both.
 - ``locking`` finds the row locks that a statement needs.
 - ``touched_rows`` records the rows that a statement writes, and ``pinned_rows`` builds SQL that names them.
 """

@@ -7,42 +7,25 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any
 
 import apsw
 
 from .. import service_tables
 from ..determinism.connections import SQLiteConnection
-from ..entry import (
-    AccessSet,
-    Candidates,
-    NewIds,
-    Result,
-    Row,
-    RowLock,
-    Statement,
-    make_statement,
-    pack,
-    result_digest,
-    unpack,
-)
+from ..entry import AccessSet, Found, NewIds, Result, RowLock, Statement, make_statement, result_digest, unpack
 from ..errors import StatementError, convert_error
 from ..lock_modes import KEY, LOCKED, PROBE, WHOLE
 from ..replay.digest import Recorder
 from ..replay.execution import run
-from ..sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
+from ..sql.classify import markers
 from ..sql.direct_writes import redefined_names
-from ..sql.selects import KeyedSelect, parse_locking_select, tables_read
+from ..sql.selects import parse_locking_select, split_key, tables_read
 from ..sql.table_keys import TableKeys
 from ..text import DDL, has_keyword, masked, target_table, traits
+from .commands import Replay
 from .pinned_rows import access_set
 from .touched_rows import KeysOf, TouchedRows
-
-# Each command is a statement whose SQL is a comment, which no application can send. None enters the log.
-REPLAY: Final = "-- replay the write set"
-"""The command that runs encoded pinned statements, without access sets. Its rowcount is 0 if a result differs."""
-RECORD_ALL_ROWS: Final = "-- record all rows"
-"""The command after which large statements lock single rows: near the tables in its parameters, or "" for all."""
 
 _VERB = re.compile(r"\b(INSERT|UPDATE)\b(\s+OR\s+\w+)?", re.IGNORECASE)
 _UPSERT = re.compile(r"\bON\s+CONFLICT\s*(\(|DO\b)", re.IGNORECASE)
@@ -53,9 +36,13 @@ _NEXT_ROW = re.compile(r"\)\s*,\s*\(")
 _COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY, apsw.SQLITE_CONSTRAINT_ROWID}
 
 
-def skipping(select: Statement, locked: Collection[tuple[str, Row]], spare: int) -> Statement:
-    """Return a SELECT with SKIP LOCKED that leaves out the ``locked`` rows, and returns ``spare`` further ones."""
-    return select._replace(expect=pack((list(locked), spare)))
+def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str], object] = str) -> Result:
+    """Run a write set's pinned statements. ``prepare`` is called with the SQL of each before it runs."""
+    for statement in (make_statement(each) for encoded in command.encoded for each in unpack(encoded)):
+        prepare(statement.sql)
+        if result_digest(0, run(connection, statement)) != statement.expect:
+            return Result(rowcount=0)
+    return Result()
 
 
 def with_new_ids(
@@ -94,12 +81,16 @@ class Locking:
         self._keys_of = keys_of
         self._takes_locks = takes_locks
         self._is_view = is_view
-        self._contended: set[Any] = set()
+        self._contended: Collection[str] = ()
         self._assigned: defaultdict[str, set[int]] = defaultdict(set)  # the columns that each SQL text has changed
         self.undid_changes = False
 
-    def run(self, statement: Statement) -> Result:
-        """Run a statement. Raises StatementError, and the exceptions of APSW and of user functions."""
+    def run(self, statement: Statement, contended: Collection[str] = ()) -> Result:
+        """Run a statement. Raises StatementError, and the exceptions of APSW and of user functions.
+
+        A large write locks single rows only near the ``contended`` tables, where "" stands for all.
+        """
+        self._contended = contended
         sql, kind = statement.sql, traits(statement.sql)
         if kind.dml and not target_table(sql).startswith(("sqlite_", "_raftsqlite_")):
             return self._write(statement)
@@ -110,18 +101,6 @@ class Locking:
         result.access_set = AccessSet(locks) if locks else None
         return result
 
-    def run_command(self, command: Statement, prepare: Callable[[str], object] = str) -> Result:
-        """Run one of this module's commands. ``prepare`` is called with the SQL of each write before it runs."""
-        parameters: Any = command.parameters
-        if command.sql == RECORD_ALL_ROWS:
-            self._contended = set(parameters)
-        elif command.sql == REPLAY:
-            for statement in (make_statement(each) for encoded in parameters for each in unpack(encoded)):
-                prepare(statement.sql)
-                if result_digest(0, run(self._connection, statement)) != statement.expect:
-                    return Result(rowcount=0)
-        return Result()
-
     def _write(self, statement: Statement) -> Result:
         try:
             # OR FAIL must leave no unlocked rows.
@@ -130,12 +109,13 @@ class Locking:
         except apsw.ConstraintError as error:
             failure = convert_error(error)
             if failure.code in _COLLISIONS and self._connection.in_transaction:
-                failure.locks = self._colliding(statement)
+                failure.access_set = self._colliding(statement)
             raise failure from error
-        locks = touched.locks()
+        locks, found = touched.locks(), touched.found()
         if _may_have_skipped_rows(statement.sql, touched.target, result.rowcount):
-            locks = [*self._colliding(statement, set(locks)), *locks]
-        result.access_set = AccessSet(locks, list(touched.references()))
+            colliding = self._colliding(statement, set(locks))
+            locks, found = [*colliding.locks, *locks], colliding.found or found
+        result.access_set = AccessSet(locks, list(touched.references()), found=found)
         if self._takes_locks:
             most = self._connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER)
             result.access_set = access_set(
@@ -156,9 +136,9 @@ class Locking:
         table = self._keys_of(target_table(sql))
         if table is None or table.has_triggers or table.cascades:
             return True
-        return not self._contended.isdisjoint(["", table.name, *(parent for parent, _, _ in table.parents)])
+        return not {"", table.name, *(parent for parent, _, _ in table.parents)}.isdisjoint(self._contended)
 
-    def _colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> list[RowLock]:
+    def _colliding(self, statement: Statement, written: Collection[RowLock] = ()) -> AccessSet:
         """Return the probes of the rows with which a write has collided, since others may be changing those.
 
         SQLite does not say which rows they were, so the write is tried with OR REPLACE, which deletes them. Before it
@@ -168,7 +148,7 @@ class Locking:
             with self._connection.counters.uncounted(), self._savepoint(keep=False):
                 touched = self._recorded(_replacing(statement))[1]
         except (apsw.SQLError, apsw.ConstraintError, apsw.BindingsError):
-            return [RowLock(target_table(statement.sql), WHOLE, PROBE)]  # any changed row of the table counts
+            return AccessSet([RowLock(target_table(statement.sql), WHOLE, PROBE)])  # any changed row counts
         locks, rows = touched.locks(), {row.lock: row for row in touched.rows}
         if traits(statement.sql).insert:
             kept = list(takewhile(written.__contains__, (lock for lock in locks if lock not in rows)))
@@ -176,7 +156,8 @@ class Locking:
             kept = [lock for lock, row in rows.items() if row.operation == "UPDATE"]
         numbered = (lock for lock, row in rows.items() if row.operation == "INSERT" and row.table.reservable)
         own = {lock[:2] for lock in (*numbered, *written)}
-        return [*kept, *(lock._replace(mode=PROBE) for lock in locks if lock[:2] not in own)]
+        probes = (lock._replace(mode=PROBE) for lock in locks if lock[:2] not in own)
+        return AccessSet([*kept, *probes], found=touched.found())
 
     @contextmanager
     def _savepoint(self, *, keep: bool) -> Iterator[None]:
@@ -200,24 +181,19 @@ class Locking:
         if select is None or not tables or len(tables) < len(named):
             locks = self._tables_read(statement)
             result = run(self._connection, statement)
-            result.access_set = AccessSet(locks, quick=True)
+            result.access_set = AccessSet(locks, is_row_local=True)
             return result
-        keyed, mode = KeyedSelect(select, tables), LOCKED if select.no_key else LOCKED | KEY
-        if statement.expect is not None and FOR_UPDATE_SKIP_LOCKED in markers(statement.sql).values():
-            locked, spare = unpack(statement.expect)
-            limit = None if select.limit is None else select.offset + select.limit + spare
-            sql = select.extended(keyed.columns, keyed.without(locked), limit, 0)
-        else:
-            locked, sql = None, select.extended(keyed.columns, (), select.limit, select.offset)
-        found, added = run(self._connection, statement._replace(sql=sql)), len(keyed.columns)
-        names = [keyed.keys(row) for row in found.rows]
-        rows = [(tables[alias], key) for each in names for alias, key in each]
-        result = Result((found.columns or ())[:-added], [row[:-added] for row in found.rows])
+        columns = {alias: table.identity.expressions for alias, table in tables.items()}
+        added, mode = sum(map(len, columns.values())), LOCKED if select.no_key else LOCKED | KEY
+        keyed = run(self._connection, statement._replace(sql=select.with_columns(columns)))
+        found = Found(columns, [row[-added:] for row in keyed.rows])
+        rows = [(tables[alias], key) for each in found.keys for alias, key in split_key(columns, each)]
+        result = Result((keyed.columns or ())[:-added], [row[:-added] for row in keyed.rows])
         result.access_set = AccessSet(
             [RowLock(table.name, table.identity.key(key), mode) for table, key in rows],
-            quick=True,
+            found=found,
+            is_row_local=True,
             rows=[(table.name, key, None) for table, key in rows],
-            candidates=None if locked is None else Candidates(names, select.offset, select.limit),
         )
         return result
 

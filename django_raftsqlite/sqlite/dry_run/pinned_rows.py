@@ -15,9 +15,9 @@ from .touched_rows import TouchedRow, TouchedRows
 
 
 def access_set(
-    found: AccessSet, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
+    locked: AccessSet, touched: TouchedRows, rowcount: int, assigned: set[int], most_parameters: int
 ) -> AccessSet:
-    """Add the way to repeat the write that ``touched`` has recorded to the locks that were ``found`` for it.
+    """Add the way to repeat the write that ``touched`` has recorded to the locks in ``locked``.
 
     ``assigned`` holds the positions of the columns that the same SQL has changed before, and is extended. The pinned
     form sets all of these, so that a loop's statements keep one shape.
@@ -25,11 +25,11 @@ def access_set(
     table = touched.target
     rows = [row for row in touched.rows if not row.indirect]
     if touched.notices and table is not None and len(touched.notices) == rowcount:
-        return found._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), quick=True)
+        return locked._replace(pinned=_pinned_insert(table, touched.notices, table.columns[1:]), is_row_local=True)
     if table is not None and not touched.wrote and not rowcount:
-        return found._replace(quick=True)
-    if doubt := _why_not_pinned(touched, rows, rowcount):
-        return found._replace(digest=touched.digest(), doubt=doubt, escalated=touched.is_escalated)
+        return locked._replace(is_row_local=True)
+    if why := _why_not_pinned(touched, rows, rowcount):
+        return locked._replace(digest=touched.digest(), unrepeatable=why, escalated=touched.is_escalated)
     assert table is not None
     assigned.update(place for row in rows for place in row.replaced)
     changed = [table.columns[place] for place in sorted(assigned)]
@@ -47,13 +47,15 @@ def access_set(
         ]
         rows = [row for row in rows if row.replaced or row.operation != "UPDATE"]
         pinned = _pinned(table, rows, changed, ordered=ordered) if rows else None
-        return found._replace(pinned=pinned, quick=True, rows=written)
+        return locked._replace(pinned=pinned, is_row_local=True, rows=written)
     pinned = _pinned(table, rows, changed or table.columns[-1:], ordered=ordered)
     if touched.is_large or len(pinned.values) > most_parameters:
-        return found._replace(digest=touched.digest(), doubt=f"one statement changed many rows of {table.name}")
-    referring = any(parent is not None for *_, parent in found.references)
-    doubt = f"a foreign key of {table.name} is not deferred" if referring and table.has_immediate_parents else ""
-    return found._replace(digest=touched.digest(), pinned=pinned, doubt=doubt)
+        return locked._replace(
+            digest=touched.digest(), unrepeatable=f"one statement changed many rows of {table.name}"
+        )
+    referring = any(parent is not None for *_, parent in locked.references)
+    why = f"a foreign key of {table.name} is not deferred" if referring and table.has_immediate_parents else ""
+    return locked._replace(digest=touched.digest(), pinned=pinned, unrepeatable=why)
 
 
 def _why_not_pinned(touched: TouchedRows, rows: list[TouchedRow], rowcount: int) -> str:

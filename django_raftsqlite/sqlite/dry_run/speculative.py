@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import apsw
 
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
-from ...common.protocols import COUNTS_SINCE, KEYED_DIGESTS_SINCE, LOCK_MANAGER_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
+from ...common.protocols import COUNTS_SINCE, KEYED_DIGESTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
 from ..determinism.connections import SQLiteConnection, open_writer
 from ..determinism.functions import Registrar
 from ..determinism.names import registrations
@@ -20,13 +21,13 @@ from ..file import wal
 from ..file.page_cache import WriterCache
 from ..replay.digest import MAX_MEMORY_BYTES, Recorder
 from ..replay.execution import run
-from ..replay.row_locks import PUBLISH, read_holders
 from ..replay.table_digest import ReachedTables
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
 from ..tables import read_place
 from ..text import DDL, DEFINING, DML, QUERIES, traits
-from .locking import Locking, with_new_ids
+from .commands import Command, HashRows, RecordRows, Replay, statement_of
+from .locking import Locking, replay, with_new_ids
 
 _REFUSED = frozenset({"BEGIN", "COMMIT", "END", "VACUUM", "ATTACH", "DETACH"})
 _ON_TOP = "_raftsqlite_on_top"
@@ -39,7 +40,7 @@ class SpeculativeConnection:
     """A node's second writable connection, on which transactions are tried but never committed.
 
     A commit hook rejects every commit, so no work here can affect the file, or the plans, cursors or counters of the
-    connection that applies the log. A dry run holds SQLite's write lock, so roll it back before applying an entry.
+    connection that applies the log. It holds SQLite's write lock, so roll it back before applying an entry.
 
     A transaction can be tried on top of earlier ones that are not applied yet, within one SQLite transaction. Start
     it with :meth:`begin_on_top`, and end it with :meth:`keep` or :meth:`undo`.
@@ -82,7 +83,7 @@ class SpeculativeConnection:
         return self._connection.in_transaction
 
     def begin(self, state: Mapping[str, int]) -> Base:
-        """Begin a dry run on the newest committed state, and return that state as the transaction's base.
+        """Begin a transaction on the newest committed state, and return that state as its base.
 
         ``state`` holds the transaction's non-default pragmas, such as ``foreign_keys``. Raises NodeFault, with
         ``retry`` set if the write lock was not available.
@@ -105,10 +106,10 @@ class SpeculativeConnection:
         except apsw.Error as error:
             self.rollback()
             busy = isinstance(error, (apsw.BusyError, apsw.LockedError, apsw.InterruptError))
-            raise NodeFault(f"cannot begin a dry run: {error}", retry=busy) from error
+            raise NodeFault(f"cannot begin a speculative transaction: {error}", retry=busy) from error
 
     def begin_on_top(self, state: Mapping[str, int]) -> None:
-        """Begin another transaction's dry run, in a savepoint that sees the earlier dry runs' uncommitted changes.
+        """Begin another transaction, in a savepoint that sees the uncommitted changes of the earlier ones.
 
         ``state`` holds the pragmas to set. ``foreign_keys`` is ignored, since it cannot change within a transaction.
         """
@@ -122,14 +123,14 @@ class SpeculativeConnection:
     def record(self, *, takes_locks: bool = False, meets_locks: bool = False) -> None:
         """Record the changed rows of the transaction just begun. If it takes or meets locks, give it access sets."""
         self._takes_locks = takes_locks
-        if takes_locks or meets_locks or (self._protocol < LOCK_MANAGER_SINCE and read_holders(self._connection)):
+        if takes_locks or meets_locks:
             self._locking = Locking(self._connection, self._recorder, self._keys_of, takes_locks=takes_locks)
         self._records = self._protocol >= SEEN_SINCE
         compares = self._has_foreign_functions and self._protocol >= TABLE_DIGESTS_SINCE
         self._reached = ReachedTables(self._connection) if compares else None
 
     def seen(self) -> SeenChanges | None:
-        """Return a hash of the rows that the dry run changed, which each node checks when it applies the transaction.
+        """Return a hash of the rows that the transaction has changed, which each node checks when it applies that.
 
         Return None if there is nothing to compare, as when the cluster's protocol is too old.
         Raises apsw.InterruptError.
@@ -145,7 +146,7 @@ class SpeculativeConnection:
         self._records = self._disturbed = False
 
     def keep(self) -> None:
-        """End the current dry run without committing, and leave its changes visible to later dry runs."""
+        """End the current transaction without committing, and leave its changes visible to later ones."""
         self._locking = None
         self._record_no_more()
         if self._on_top:
@@ -153,7 +154,7 @@ class SpeculativeConnection:
             self._on_top = False
 
     def undo(self) -> None:
-        """Roll back the current dry run. Changes left by :meth:`keep` are preserved if possible. Never raises."""
+        """Roll back the current transaction. Changes left by :meth:`keep` stay if possible. Never raises."""
         if self._on_top and self._connection.in_transaction and not self._changed_schema:
             with suppress(apsw.Error):
                 self._connection.execute(f"ROLLBACK TO {_ON_TOP}")
@@ -161,13 +162,14 @@ class SpeculativeConnection:
                 return
         self.rollback()
 
-    def execute(self, statement: Statement) -> Result:
-        """Run a statement. Raises StatementError, after which :attr:`in_transaction` may be false."""
+    def execute(self, command: Command) -> Result:
+        """Run a command. Raises StatementError, after which :attr:`in_transaction` may be false."""
+        statement = statement_of(command)
         if not self._connection.registry.may_register(statement.sql):
-            return self._execute(statement)
+            return self._execute(command, statement)
         before = registrations(self._connection)
         try:
-            return self._execute(statement)
+            return self._execute(command, statement)
         finally:
             # A name that is registered only on this connection would pass every later dry run, and then fail at
             # apply.
@@ -180,18 +182,18 @@ class SpeculativeConnection:
                     " only: make it the setup of its extension in OPTIONS['functions']",
                 )
 
-    def _execute(self, statement: Statement) -> Result:
+    def _execute(self, command: Command, statement: Statement) -> Result:
         verb = traits(statement.sql).verb
         if verb in _REFUSED:
             raise StatementError(apsw.SQLITE_ERROR, f"{verb} cannot be run within a transaction")
         if not self._connection.in_transaction:
             # The statement would run in autocommit mode, and the commit hook would reject the commit.
-            raise StatementError(apsw.SQLITE_ERROR, "no dry run is active")
+            raise StatementError(apsw.SQLITE_ERROR, "no transaction is active")
         try:
-            if not verb and self._locking is not None:
-                return self._locking.run_command(statement, self._prepare_replay)
+            if isinstance(command, Replay):
+                return replay(self._connection, command, self._prepare_replay)
             self._prepare(statement.sql)
-            return with_new_ids(self._connection, self._keys_of, self._run, statement)
+            return with_new_ids(self._connection, self._keys_of, partial(self._run, command), statement)
         except Exception as error:
             converted = convert_error(error)
             if converted.code == apsw.SQLITE_FULL and free_bytes(self._path.parent) < _FULL_BELOW_BYTES:
@@ -217,9 +219,6 @@ class SpeculativeConnection:
         if verb in DDL:
             self._changed_schema = True
             self._record_no_more()
-        elif sql == PUBLISH:  # the record that it replaces may expire without a change of the base
-            self._record_no_more()
-            self._reached = None
         elif verb == "ROLLBACK":  # TO a savepoint
             self._disturbed = True
         elif self._records and not self._recorder.recording and verb in DML:
@@ -227,8 +226,12 @@ class SpeculativeConnection:
         if self._reached is not None and (verb in DML or verb in DEFINING):
             self._reached.note(sql, verb)
 
-    def _run(self, statement: Statement) -> Result:
-        return run(self._connection, statement) if self._locking is None else self._locking.run(statement)
+    def _run(self, command: Command, statement: Statement) -> Result:
+        if isinstance(command, HashRows):
+            return run(self._connection, statement, command.limit)
+        if self._locking is None:
+            return run(self._connection, statement)
+        return self._locking.run(statement, command.tables if isinstance(command, RecordRows) else ())
 
     def _keys_of(self, table: str) -> TableKeys | None:
         if table not in self._keys:
@@ -242,7 +245,7 @@ class SpeculativeConnection:
         return self._connection.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
 
     def rollback(self) -> None:
-        """Roll back all dry runs, free their WAL space, and discard statistics from their ANALYZE. Never fails."""
+        """Roll back all transactions, free their WAL space, and discard their statistics. Never fails."""
         try:
             self._rollback()
         except BaseException as error:
@@ -251,7 +254,7 @@ class SpeculativeConnection:
             raise
 
     def recover(self, interruption: BaseException) -> None:
-        """Roll back all dry runs, and replace the connection, which may have been left with hooks or cursors."""
+        """Roll back all transactions, and replace the connection, which may be left with hooks or cursors."""
         clear_frames(interruption)
         interrupted = self._connection
         interrupted.set_update_hook(None)
@@ -282,7 +285,7 @@ class SpeculativeConnection:
             self._changed_schema = False
 
     def _trim_wal(self) -> None:
-        """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rolled-back dry run."""
+        """Truncate the WAL after its last commit, where SQLite leaves the pages of a large rollback."""
         connection = self._connection
         before = connection.pragma("data_version")
         frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)

@@ -15,7 +15,7 @@ from typing import Any
 import apsw
 
 from .. import lock_modes
-from ..entry import Result, Row, RowLock, new_packer, pack
+from ..entry import Found, Result, Row, RowLock, new_packer, pack
 from ..lock_modes import CHANGED, KEY, LOCKED, UNIQUE_VALUE, WHOLE
 from ..replay.digest import MAX_MEMORY_BYTES
 from ..replay.table_digest import hash_tables, stored_values
@@ -268,6 +268,13 @@ class TouchedRows:
             if row.table.uniques and row.operation != "DELETE" and row.changes(row.table.unique_columns):
                 locks += [RowLock(row.table.name, key, _VALUE_MODE) for key in row.table.unique_keys(row.values)]
         return locks
+
+    def found(self) -> Found | None:
+        """Return the rows that an UPDATE or DELETE has found in its table, or None if they are not known."""
+        if (table := self.target) is None or self.tables or traits(self._sql).insert:
+            return None
+        keys = [table.identify(row.values) for row in self.rows if row.table.name == table.name]
+        return Found({"": table.identity.expressions}, keys)
 
     def references(self) -> Iterator[tuple[str, int, int, str, int | None]]:
         """Yield the foreign keys that the statement set or cleared, as an access set has them."""

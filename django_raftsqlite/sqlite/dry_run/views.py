@@ -20,8 +20,8 @@ from ..replay.digest import Recorder
 from ..replay.write_sets import hash_definition, reservation
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
-from ..text import traits
-from .locking import Locking, with_new_ids
+from .commands import Replay
+from .locking import Locking, replay, with_new_ids
 from .touched_rows import LargeWrite
 
 logger = logging.getLogger("django_raftsqlite.sqlite")
@@ -104,15 +104,15 @@ class View:
     def _keys_of(self, table: str) -> TableKeys | None:
         return self.committed.catalog.keys_of(self._connection, table)
 
-    def execute(self, statement: Statement) -> Result:
-        """Run a statement, and give it an access set. Raises StatementError, LargeWrite and NoView."""
+    def execute(self, command: Statement | Replay) -> Result:
+        """Run a command. A statement gets an access set. Raises StatementError, LargeWrite and NoView."""
         assert self.private.source.in_transaction, "a view must not be used without its snapshot"
-        if self._connection.registry.may_register(statement.sql):
+        if isinstance(command, Statement) and self._connection.registry.may_register(command.sql):
             raise NoView
         try:
-            if not traits(statement.sql).verb:
-                return self._locking.run_command(statement)
-            return with_new_ids(self._connection, self._keys_of, self._locking.run, statement)
+            if isinstance(command, Replay):
+                return replay(self._connection, command)
+            return with_new_ids(self._connection, self._keys_of, self._locking.run, command)
         except LargeWrite:
             raise
         except Exception as error:

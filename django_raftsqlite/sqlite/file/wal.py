@@ -235,7 +235,7 @@ class WriteAheadLog:
                 raise OSError(str(self._lost_write()))
 
     def repair(self) -> None:
-        """Write and sync the WAL again after a failed fsync. The caller must have rolled back the dry run.
+        """Write and sync the WAL again after a failed fsync. Roll the speculative connection back first.
 
         Raises LostWrite if that fails too, and Damaged if the system's cache no longer holds the written frames.
         """

@@ -28,7 +28,6 @@ _RESULTS = frozenset(
 _EXTENDED_RESULTS = frozenset({apsw.SQLITE_CORRUPT_VTAB, apsw.SQLITE_LOCKED_VTAB})
 # Exceptions that a user function raises because of the machine or the stack depth, not because of the arguments.
 _MACHINE = (MemoryError, RecursionError, OSError, ImportError, SystemError)
-_HASHING = b"hash the rows:"  # longer than a result's digest, in whose place it stands
 
 
 class RowHash:
@@ -50,16 +49,8 @@ class RowHash:
         return self._count, self._hash.digest()
 
 
-def hashing(query: Statement, limit: int) -> Statement:
-    """Return a query whose only row is the :class:`RowHash` of the first ``limit`` rows of ``query``.
-
-    A revalidation compares a large result in this way without holding it in memory. No such statement enters the log.
-    """
-    return query._replace(expect=_HASHING + str(limit).encode())
-
-
-def run(connection: SQLiteConnection, statement: Statement) -> Result:
-    """Run one statement to completion, and return the result with all rows.
+def run(connection: SQLiteConnection, statement: Statement, hashed_rows: int | None = None) -> Result:
+    """Run one statement to completion, and return all rows, or the :class:`RowHash` of a query's first rows.
 
     SQL's time and random functions use the time and seed stored in the statement, so all nodes get the same values.
     Exceptions from APSW and from user functions propagate.
@@ -84,8 +75,8 @@ def run(connection: SQLiteConnection, statement: Statement) -> Result:
                 described.append(cursor.get_description())
             except apsw.ExecutionCompleteError:
                 described.append(describe(connection, sql, parameters))
-        if query and statement.expect is not None and statement.expect.startswith(_HASHING):
-            rows = [RowHash(islice(cursor, int(statement.expect.removeprefix(_HASHING)))).row()]
+        if hashed_rows is not None:
+            rows = [RowHash(islice(cursor, hashed_rows)).row()]
             cursor.close(True)
         else:  # Fetch all rows, because SQLite runs a statement only as far as the rows are fetched.
             rows = cursor.fetchall()

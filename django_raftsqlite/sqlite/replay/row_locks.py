@@ -1,4 +1,4 @@
-"""The row locks that releases 0.4.0 to 0.8.0 published through the log. Only old logs and upgrades need them.
+"""The row locks that releases 0.4.0 to 0.8.0 published through the log. Only old logs need them.
 
 Such a transaction wrote one *record* into the metadata table, and further *segments* if it had many locks. They last
 as long as the transaction's claim of a named lock (:mod:`.locks`). Everything here is a rule of replay.
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from ...common.protocols import LONGER_ROW_LOCKS_SINCE, NEWEST
+from ...common.protocols import LONGER_ROW_LOCKS_SINCE
 from ..entry import unpack
 from ..lock_modes import KEY
 from ..sql.direct_writes import redefined_names
@@ -24,8 +24,7 @@ LEASE_MS = 3750
 FIRST_LEASE_MS = 3000
 """The same for a publication under protocol 5."""
 
-PUBLISH = "INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('rows ' || ?, ?)"
-READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'"
+_READ = "SELECT substr(key, 6), value FROM _raftsqlite_meta WHERE key > 'rows ' AND key < 'rows!'"
 
 
 class Record(NamedTuple):
@@ -42,7 +41,7 @@ Holders = Mapping[str, Record]
 
 def read_holders(connection: apsw.Connection) -> Holders:
     """Read all published records."""
-    rows: Any = connection.execute(READ).fetchall()
+    rows: Any = connection.execute(_READ).fetchall()
     return {name: decode_record(data) for name, data in rows}
 
 
@@ -56,7 +55,7 @@ def decode_record(data: bytes) -> Record:
     return Record(frozenset([*held, *segments]), frozenset(keyed), frozenset(wanted[:1] if wanted else ()))
 
 
-def claim_request(action: LockAction, transaction: str, protocol: int = NEWEST) -> LockRequest:
+def claim_request(action: LockAction, transaction: str, protocol: int) -> LockRequest:
     """Return the request that takes, renews or releases the named lock on which a transaction's row locks depend."""
     lease = LEASE_MS if protocol >= LONGER_ROW_LOCKS_SINCE else FIRST_LEASE_MS
     return LockRequest(action, INTERNAL + transaction, bytes(16), lease)

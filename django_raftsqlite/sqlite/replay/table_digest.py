@@ -25,7 +25,7 @@ _VALUE = "CASE typeof({0}) WHEN 'text' THEN CAST({0} AS BLOB) ELSE {0} END"  # t
 
 
 class ReachedTables:
-    """The tables and functions that a dry run's writes may reach, judging by their SQL. Belongs to one dry run."""
+    """The tables and functions that one transaction's writes may reach, judging by their SQL."""
 
     def __init__(self, connection: SQLiteConnection) -> None:
         self._connection = connection

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import lru_cache
 from itertools import islice
@@ -15,12 +15,11 @@ import apsw
 from ..entry import Parameters, Row
 from ..text import MAX_CACHED_LENGTH, Token, folded, outer_tokens, quoted
 from .classify import markers
-from .table_keys import TableKeys
 
 _ROOT_PAGES = (
     "SELECT tbl_name, rootpage FROM sqlite_schema WHERE type IN ('table', 'index') UNION VALUES ('sqlite_schema', 1)"
 )
-_SLICE = re.compile(r"LIMIT\s+(-1|[0-9]{1,15})(?:\s+OFFSET\s+([0-9]{1,15}))?", re.IGNORECASE)
+SLICE = re.compile(r"LIMIT\s+(-1|[0-9]{1,15})(?:\s+OFFSET\s+([0-9]{1,15}))?", re.IGNORECASE)
 _OPTIONS = re.compile(r"/\* raftsqlite: (no key )?of ([^*]*)\*/")
 _COMBINING = frozenset({"DISTINCT", "GROUP", "HAVING", "OVER", "WINDOW", "UNION", "INTERSECT", "EXCEPT", "WITH"})
 _NO_ALIAS = frozenset({"INNER", "LEFT", "RIGHT", "FULL", "CROSS", "NATURAL", "JOIN", "ON", "USING", "INDEXED", "NOT"})
@@ -36,8 +35,9 @@ def locking_options(of: Iterable[str], *, no_key: bool) -> str:
 class LockingSelect(NamedTuple):
     """A SELECT whose rows each come from one row of every table. The first four fields divide its text.
 
-    ``limit`` and ``offset`` replace a LIMIT clause that consists of numbers, and are otherwise None and 0. ``locked``
-    maps the alias of each table whose rows are locked to that table.
+    ``limit`` and ``offset`` replace a LIMIT clause that consists of numbers, and are otherwise None and 0. Any other
+    such clause is part of the ``ending``, which then ``has_slice``. ``locked`` maps the alias of each table whose
+    rows are locked to that table. The ``marker`` is the comment that stands for FOR UPDATE.
     """
 
     columns: str
@@ -46,41 +46,28 @@ class LockingSelect(NamedTuple):
     ending: str
     limit: int | None
     offset: int
+    has_slice: bool
     locked: dict[str, str]
     no_key: bool
+    marker: str
 
-    def extended(self, columns: Iterable[str], conditions: Iterable[str], limit: int | None, offset: int) -> str:
-        """Return the SELECT with further result columns at the end, further conditions, and the given slice."""
+    def with_columns(self, columns: Mapping[str, Sequence[str]]) -> str:
+        """Return the SELECT with further result columns at the end, which are given by alias."""
+        added = "".join([f", {quoted(alias)}.{column}" for alias, each in columns.items() for column in each])
+        return self._replace(columns=self.columns + added).narrowed((), self.limit, self.offset)
+
+    def narrowed(self, conditions: Iterable[str], limit: int | None, offset: int) -> str:
+        """Return the SELECT with further conditions, and the given slice."""
         where = " AND ".join([f"({self.condition}\n)", *conditions])
         sliced = "" if limit is None and not offset else f"\nLIMIT {-1 if limit is None else limit} OFFSET {offset}"
-        return f"{', '.join([self.columns, *columns])} {self.sources}\nWHERE {where} {self.ending}{sliced}"
+        return f"{self.columns} {self.sources}\nWHERE {where} {self.ending}{sliced}{self.marker}"
 
 
-class KeyedSelect:
-    """A locking SELECT with the keys of its locked ``tables``, by alias. ``columns`` are added to name the rows."""
-
-    def __init__(self, select: LockingSelect, tables: dict[str, TableKeys]) -> None:
-        self.select = select
-        self.tables = tables
-        self._key_columns = {
-            alias: [f"{quoted(alias)}.{column}" for column in table.identity.expressions]
-            for alias, table in tables.items()
-        }
-        self.columns = [column for key in self._key_columns.values() for column in key]
-
-    def keys(self, row: Row) -> list[tuple[str, Row]]:
-        """Return the alias and name of each locked table's row in a result's row. An outer join may have none."""
-        values = iter(row[-len(self.columns) :])
-        found = [(alias, tuple(islice(values, len(key)))) for alias, key in self._key_columns.items()]
-        return [(alias, key) for alias, key in found if None not in key]
-
-    def without(self, rows: Collection[tuple[str, Row]]) -> list[str]:
-        """Return the conditions that leave out some rows, which are named as by :meth:`keys`."""
-        conditions = []
-        for alias, columns in self._key_columns.items():
-            if keys := [f"({', '.join(map(apsw.format_sql_value, key))})" for each, key in rows if each == alias]:
-                conditions.append(f"(({', '.join(columns)}) IN (VALUES {', '.join(keys)})) IS NOT 1")
-        return conditions
+def split_key(columns: Mapping[str, Sequence[str]], values: Row) -> list[tuple[str, Row]]:
+    """Return the alias and key of each table's row among the values of some columns. An outer join may have none."""
+    rest = iter(values)
+    keys = [(alias, tuple(islice(rest, len(each)))) for alias, each in columns.items()]
+    return [(alias, key) for alias, key in keys if None not in key]
 
 
 def parse_locking_select(sql: str) -> LockingSelect | None:
@@ -104,11 +91,12 @@ def _parse(sql: str) -> LockingSelect | None:
         return None
     condition = sql[where + len("WHERE") : ending] if "WHERE" in words else "1"
     locked = {alias: tables[alias] for alias in of or tables}
-    limit, offset = None, 0
-    if sliced := _SLICE.fullmatch(sql, words.get("LIMIT", last), last):
+    limit, offset, marker = None, 0, " " + sql[min(markers(sql)) :]
+    if sliced := SLICE.fullmatch(sql, words.get("LIMIT", last), last):
         last, limit, offset = sliced.start(), None if sliced[1] == "-1" else int(sliced[1]), int(sliced[2] or 0)
-    no_key = bool(options and options[1])
-    return LockingSelect(sql[:begin], sql[begin:where], condition, sql[ending:last], limit, offset, locked, no_key)
+    parts = sql[:begin], sql[begin:where], condition, sql[ending:last]
+    has_slice, no_key = "LIMIT" in words and not sliced, bool(options and options[1])
+    return LockingSelect(*parts, limit, offset, has_slice, locked, no_key, marker)
 
 
 def _sources(clause: list[Token]) -> dict[str, str]:

@@ -37,9 +37,18 @@ class Unique(NamedTuple):
     expressions: list[str]
     collations: list[Callable[[str], SQLiteValue]]
 
+    @property
+    def is_exact(self) -> bool:
+        """Whether values are equal under the index exactly if they are :meth:`compared` as equal."""
+        return _any_text not in self.collations
+
+    def compared(self, values: Sequence[SQLiteValue]) -> Row:
+        """Return the same result for all values that the index considers equal."""
+        return tuple(map(_comparable, values, self.collations))
+
     def key(self, values: Sequence[SQLiteValue]) -> int:
         """Return the key of a lock, which is equal for all values that the index considers equal."""
-        compared = [self.name, *map(_comparable, values, self.collations)]
+        compared = [self.name, *self.compared(values)]
         if not self.name and type(rowid := compared[1]) is int and 0 < rowid < HASHED:
             return rowid
         return HASHED + int.from_bytes(hashlib.blake2b(pack(compared), digest_size=7).digest(), "big")
@@ -51,7 +60,8 @@ class TableKeys:
 
     - ``columns`` are quoted, and ordered as in a changeset. A table without a primary key begins with ``_rowid_``.
     - ``identity`` is the key that names a row, and ``stored`` holds the positions of the columns that matter.
-    - ``parents`` holds each table to which this one refers, the referring columns, and the parent's if named.
+    - ``parents`` holds each table to which this one refers, the referring columns, and the parent's if named. They
+      are in the order of the table's definition.
     - ``automatic`` is the INTEGER PRIMARY KEY, if there is one. ``reservable`` says that it has AUTOINCREMENT, and
       that the table has no ON CONFLICT clause.
     - ``unique_columns`` are those whose change can make a row collide with another.
@@ -162,7 +172,7 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     if identity is None:
         identity = Unique("", ["_rowid_" if automatic is None else quoted(automatic)], [str])
         columns = columns if automatic else ["_rowid_", *columns]
-    references = query('SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY id, seq')
+    references = query('SELECT id, "table", "from", "to" FROM pragma_foreign_key_list(?) ORDER BY -id, seq')
     parents = [
         (folded(rows[0][1]), [quoted(row[2]) for row in rows], [quoted(row[3]) for row in rows if row[3]])
         for rows in (list(group) for _, group in groupby(references, lambda row: row[0]))

@@ -1,13 +1,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from django_raftsqlite import dbapi
 from django_raftsqlite.node.api import NodeConfig
+from django_raftsqlite.node.process import ProcessNode
 from tests.support.direct_node import DirectNode
+from tests.support.row_locks import prefer_the_lease
+
+from .shop import Shop
 
 
 @pytest.fixture
@@ -42,3 +47,17 @@ def connect(node: DirectNode) -> Iterator[Callable[..., dbapi.Connection]]:
 @pytest.fixture
 def connection(connect: Callable[..., dbapi.Connection]) -> dbapi.Connection:
     return connect()
+
+
+@pytest.fixture(params=["views", pytest.param("lease", marks=pytest.mark.slow)])
+def site(request, tmp_path, monkeypatch):
+    """A site whose transactions run on private views, or under the write lease as long ones do."""
+    if request.param == "lease":
+        prefer_the_lease(monkeypatch)
+    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
+    node = ProcessNode(
+        NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False, apply_timeout=1)
+    )
+    with ExitStack() as stack:
+        stack.callback(node.close)
+        yield Shop(node, stack)

@@ -13,7 +13,7 @@ from django_raftsqlite.node.cluster.groupcommit import GroupCommit
 from tests.support.deadlines import scaled
 
 from . import test_long_jobs
-from .test_read_committed import FIRST
+from .shop import FIRST
 
 site = test_long_jobs.site
 

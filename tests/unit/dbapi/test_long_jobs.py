@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.dbapi.locking import pace, write_set
-from django_raftsqlite.dbapi.transaction import Phase
+from django_raftsqlite.dbapi.read_committed.transaction import TransactionState
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
@@ -25,8 +25,8 @@ from tests.support.nodes import eventually
 from tests.support.row_locks import ignored_locks, prefer_the_lease
 from tests.support.shortages import NO_THREAD, fails_once
 
+from .shop import FIRST, MANY, SECOND
 from .test_long_transactions import VISIT, BusySite
-from .test_read_committed import FIRST, MANY, SECOND
 
 pytestmark = pytest.mark.slow
 
@@ -146,20 +146,20 @@ def test_a_jobs_notices_neither_keep_the_write_lock_nor_get_ids_before_its_commi
 def test_a_job_that_cannot_be_sure_to_return_keeps_the_write_lock_and_the_warning_says_why(
     site, monkeypatch, caplog, sql, why
 ):
-    monkeypatch.setattr("django_raftsqlite.dbapi.transaction.WARN_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr("django_raftsqlite.dbapi.activity.WARN_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(warning, "WARN_AFTER_SECONDS", -1.0)
     monkeypatch.setattr(touched_rows, "MAX_LARGE_BYTES", 100)
     monkeypatch.setattr(write_set, "MAX_BYTES", 99_000)
     job = begin(site, sql)
     visit = site.pool.submit(site.rows, VISIT)
-    eventually(lambda: job.execute(ADD) and job.transaction._stays_because, "the job considers a pause")
+    eventually(lambda: job.execute(ADD) and job.transaction.activity.stays_because, "the job considers a pause")
     assert not visit.done()
     job.commit()
     visit.result(scaled(5))
     assert f"could not let them pass because {why}" in caplog.text
 
 
-@pytest.mark.parametrize(("saves", "state"), [(1, Phase.EMPTY), (100, Phase.HAS_WRITE_LOCK)])
+@pytest.mark.parametrize(("saves", "state"), [(1, TransactionState.ON_VIEW), (100, TransactionState.UNDER_LEASE)])
 def test_after_a_write_with_triggers_only_a_short_transaction_yields_when_it_idles(site, saves, state):
     job = begin(site, "INSERT INTO page (body) VALUES ('text')", *[ADD] * saves)
     job.transaction.yield_lock(Urgency.IF_SAFE)
@@ -382,3 +382,57 @@ def test_a_transaction_that_only_queues_for_a_row_of_a_deadlock_is_not_its_victi
     waits[1].result(scaled(5))
     job.commit()
     bystander.result(scaled(5))
+
+
+LARGE = "UPDATE many SET n = n + 1"
+
+
+@pytest.fixture
+def many(site, monkeypatch):
+    """A table whose UPDATE counts as large."""
+    monkeypatch.setattr(touched_rows, "LARGE_ROWS", 3)
+    site.plain.executescript("CREATE TABLE many (n); INSERT INTO many VALUES (1), (2), (3), (4), (5)")
+    site.rows("CREATE VIEW offer AS SELECT * FROM item")
+
+
+@pytest.mark.usefixtures("many")
+@pytest.mark.parametrize("place", [0, 1, 2])
+@pytest.mark.parametrize(
+    "locks_a_table",
+    [
+        [f"SELECT n FROM item WHERE id IN (SELECT id FROM item WHERE id = 1 {FOR_UPDATE})"],
+        [f"SELECT n FROM offer WHERE 0 {FOR_UPDATE}"],
+        ["UPDATE item SET n = n WHERE id = 2", "UPDATE item SET n = n WHERE id = 3", ADD, ADD, ADD, ADD],
+    ],
+    ids=["a subquery", "a view", "too many rows"],
+)
+def test_a_job_keeps_its_lock_on_a_table_when_its_large_statements_lock_their_rows(
+    site, monkeypatch, locks_a_table, place
+):
+    monkeypatch.setattr(lock_modes, "MAX_ROWS", 5)
+    job = paused(site, *[LARGE] * place, *locks_a_table, *[LARGE] * (2 - place))
+    site.start(site.connect().execute, "INSERT INTO many (_rowid_, n) VALUES (9, 0)").result(0)
+    waiter = site.start(site.connect().execute, FIRST)
+    assert not waiter.done()
+    job.commit()
+    waiter.result()
+
+
+@pytest.mark.usefixtures("many")
+def test_a_rollback_to_a_savepoint_frees_the_rows_of_a_large_statement_and_keeps_the_others(site):
+    job = paused(site, f"SELECT n FROM offer {FOR_UPDATE}", "SAVEPOINT s", LARGE, "UPDATE keyless SET n = 0")
+    job.execute("ROLLBACK TO s")
+    assert [*site.holders().values()] == [{"item": {lock_modes.WHOLE: lock_modes.LOCKED}}]
+
+
+@pytest.mark.parametrize("yields", [True, False])
+@pytest.mark.parametrize("sql", [FIRST, f"SELECT DISTINCT n FROM item WHERE 0 {FOR_UPDATE}"])
+def test_a_transaction_that_has_dropped_a_lock_fails_at_its_next_yield_or_commit(site, sql, yields):
+    job = begin(site, sql, "UPDATE keyless SET n = 0")
+    locks = job.transaction._locks
+    locks.reduce(0, [each for each in job.transaction._write_set.locks() if each.table != "item"])
+    if yields:
+        job.transaction.yield_lock(Urgency.IF_SAFE)
+    assert job.lost == yields
+    with pytest.raises(TransactionConflict, match=r"lost its lock on .* item"):
+        job.commit()

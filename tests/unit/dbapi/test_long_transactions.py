@@ -14,7 +14,7 @@ import pytest
 from asgiref.sync import sync_to_async
 
 from django_raftsqlite import dbapi
-from django_raftsqlite.dbapi import executor, transaction
+from django_raftsqlite.dbapi import activity, executor
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
 from django_raftsqlite.node.api import NodeConfig
@@ -25,7 +25,7 @@ from django_raftsqlite.sqlite.sql.selects import tables_read
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 
-from .test_read_committed import FIRST, SECOND, Site
+from .shop import FIRST, SECOND, Shop
 
 SLOW = "(WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT 1 FROM c WHERE goes_on(i)) SELECT max(i) FROM c)"
 """A subquery that runs until the test ends it, and then gives 1."""
@@ -33,7 +33,7 @@ VISIT = "INSERT INTO unrelated VALUES (1)"
 TIMEOUT = 0.1
 
 
-class BusySite(Site):
+class BusySite(Shop):
     def __init__(self, path, stack, apply_timeout):
         self.running, self.finish = threading.Event(), threading.Event()
         config = NodeConfig(
@@ -180,7 +180,7 @@ def test_endless_statements_end_before_the_writer_behind_them_fails(site, count,
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    for module in (warning, executor, transaction):
+    for module in (warning, executor, activity):
         monkeypatch.setattr(module, "WARN_AFTER_SECONDS", scaled(TIMEOUT))
     return lambda: [each.getMessage() for each in caplog.records if each.name == warning.logger.name]
 

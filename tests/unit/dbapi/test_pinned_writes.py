@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from django_raftsqlite.dbapi.locking import merging, write_set
-from django_raftsqlite.dbapi.read_committed import ReadCommittedTransaction
+from django_raftsqlite.dbapi.read_committed.transaction import ReadCommittedTransaction
 from django_raftsqlite.exceptions import DatabaseError
 from django_raftsqlite.sqlite.dry_run import pinned_rows
 from django_raftsqlite.sqlite.entry import pack
 
+from .shop import FIRST, SECOND
 from .test_long_jobs import begin, commits, paused, site
-from .test_read_committed import FIRST, SECOND
 
 __all__ = ["commits", "site"]
 

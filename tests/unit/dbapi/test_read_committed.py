@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from unittest import mock
 
 import apsw
 import pytest
 
-from django_raftsqlite import dbapi, metrics
-from django_raftsqlite.dbapi import transaction
+from django_raftsqlite import metrics
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.dbapi.transaction import Phase
-from django_raftsqlite.dbapi.waiting import deadline
+from django_raftsqlite.dbapi.read_committed import transaction, under_lease
+from django_raftsqlite.dbapi.serializable import Phase
+from django_raftsqlite.dbapi.waiting import deadline, lease_client
 from django_raftsqlite.exceptions import (
     IntegrityError,
     LeaseTimeout,
@@ -23,9 +22,8 @@ from django_raftsqlite.exceptions import (
     Unavailable,
 )
 from django_raftsqlite.gateway.batches import sender
-from django_raftsqlite.node.api import Ended, NodeConfig
+from django_raftsqlite.node.api import Ended
 from django_raftsqlite.node.attach import wire
-from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.rows import renewals
 from django_raftsqlite.node.rows.lock_table import LockTable
 from django_raftsqlite.sqlite import lock_modes
@@ -36,95 +34,10 @@ from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT,
 from django_raftsqlite.sqlite.sql.selects import locking_options
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
-from tests.support.row_locks import ask_manager, held_locks, ignored_locks, prefer_the_lease, waiters
+from tests.support.row_locks import ask_manager, ignored_locks, waiters
 from tests.support.shortages import NO_THREAD, fails_once
 
-SCHEMA = """
-BEGIN;
-CREATE TABLE item (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, n INTEGER DEFAULT 0);
-CREATE TABLE line (id INTEGER PRIMARY KEY AUTOINCREMENT, item REFERENCES item (id) DEFERRABLE INITIALLY DEFERRED);
-CREATE TABLE part (id INTEGER PRIMARY KEY AUTOINCREMENT, line REFERENCES line ON DELETE CASCADE, n);
-CREATE INDEX part_line ON part (line);
-CREATE TABLE "Übung" (code TEXT PRIMARY KEY, twice AS (2 * n) UNIQUE, mail, nick COLLATE NOCASE UNIQUE, n, live);
-CREATE UNIQUE INDEX by_mail ON "Übung" ((lower("mail")) DESC) WHERE "live";
-CREATE TABLE pair (a, b, n, PRIMARY KEY (b, a)) WITHOUT ROWID;
-CREATE TABLE keyless (n);
-CREATE TABLE page (id INTEGER PRIMARY KEY AUTOINCREMENT, body);
-CREATE VIRTUAL TABLE search USING fts5 (body);
-CREATE TRIGGER searchable AFTER INSERT ON page BEGIN INSERT INTO search (rowid, body) VALUES (NEW.id, NEW.body); END;
-CREATE TABLE label (item REFERENCES item (name) DEFERRABLE INITIALLY DEFERRED);
-CREATE TABLE unrelated (n);
-INSERT INTO item (name) VALUES ('a'), ('b'), ('c');
-INSERT INTO line (item) VALUES (1);
-INSERT INTO part (line) VALUES (1);
-INSERT INTO pair VALUES (1, 2, 0), (2, 1, 0);
-INSERT INTO keyless VALUES (1), (2);
-COMMIT;
-"""
-FIRST, SECOND = "UPDATE item SET n = n + 1 WHERE id = 1", "UPDATE item SET n = n + 1 WHERE id = 2"
-JOINED = 'SELECT line.id FROM line INNER JOIN "item" T2 ON (line.item = T2.id) ORDER BY 1 ' + FOR_UPDATE
-MANY = (
-    "WITH RECURSIVE c(i) AS (SELECT 1 UNION SELECT i + 1 FROM c WHERE i < 1500) INSERT INTO item (n) SELECT i FROM c"
-)
-
-
-class Site:
-    def __init__(self, node, stack):
-        self.node, self.stack = node, stack
-        self.pool = stack.enter_context(ThreadPoolExecutor(4))
-        self.plain = self.connect()
-        self.plain.executescript(SCHEMA)
-
-    def connect(self):
-        connection = dbapi.Connection(self.node, timeout=scaled(5))
-        self.stack.callback(connection.close)
-        return connection
-
-    def begin(self, *statements):
-        """Return a transaction that has run the statements, and has then let another writer pass."""
-        connection = self.connect()
-        connection.read_committed = True
-        for sql in ("BEGIN", *statements):
-            connection.execute(sql).fetchall()
-        self.rows("INSERT INTO unrelated VALUES (1)")
-        return connection
-
-    def rows(self, sql):
-        return self.plain.execute(sql).fetchall()
-
-    def holders(self):
-        return ask_manager(self.node.backend(), held_locks)
-
-    def revoke(self, connection):
-        """Take a transaction's locks, as their expiry does."""
-        ask_manager(self.node.backend(), lambda manager: manager.revoke(connection.transaction._locks.name))
-
-    def start(self, function, *arguments):
-        """Call a function in another thread, and return its future when it has ended or waits for a row."""
-
-        def waiting():
-            return ask_manager(self.node.backend(), waiters)
-
-        before, future = waiting(), self.pool.submit(function, *arguments)
-        eventually(lambda: future.done() or waiting() - before, "the call ends or waits")
-        return future
-
-
-under_the_lease = pytest.mark.parametrize("site", ["lease"], indirect=True)
-
-
-@pytest.fixture(params=["views", pytest.param("lease", marks=pytest.mark.slow)])
-def site(request, tmp_path, monkeypatch):
-    """A site whose transactions run on private views, or under the write lease as long ones do."""
-    if request.param == "lease":
-        prefer_the_lease(monkeypatch)
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)  # closing a node waits for the poll
-    node = ProcessNode(
-        NodeConfig(tmp_path / "db.sqlite3", "localhost", ("localhost",), durable=False, apply_timeout=1)
-    )
-    with ExitStack() as stack:
-        stack.callback(node.close)
-        yield Site(node, stack)
+from .shop import FIRST, JOINED, MANY, SECOND, under_the_lease
 
 
 @pytest.mark.slow
@@ -136,6 +49,27 @@ def test_a_primary_key_may_change_to_an_equal_spelling(site, write, end, left, k
     site.rows("INSERT INTO tag VALUES ('sale', 0)")
     site.begin(FIRST, "SAVEPOINT s", write, end).commit()
     assert site.rows("SELECT * FROM tag") == [(left, 0)]
+
+
+@pytest.mark.parametrize("collation", ["NOCASE", "RTRIM", "BINARY"])
+@pytest.mark.parametrize(
+    "writes",
+    [
+        ["DELETE FROM tag", "INSERT INTO tag VALUES ({other}, 1)"],
+        ["UPDATE tag SET n = 5", "DELETE FROM tag", "INSERT INTO tag VALUES ({other}, 0)", "UPDATE tag SET n = 1"],
+        [
+            "DELETE FROM tag",
+            "INSERT INTO tag VALUES ({other}, 2)",
+            "DELETE FROM tag",
+            "INSERT INTO tag VALUES ('a', 1)",
+        ],
+    ],
+)
+def test_a_row_may_be_recreated_with_another_spelling_of_its_key(site, collation, writes):
+    site.rows(f"CREATE TABLE tag (name TEXT PRIMARY KEY COLLATE {collation}, n)")
+    site.rows("INSERT INTO tag VALUES ('a', 0)")
+    site.begin(*(sql.format(other="'a '" if collation == "RTRIM" else "'A'") for sql in writes)).commit()
+    assert site.rows("SELECT n FROM tag") == [(1,)]
 
 
 def person(**values):
@@ -261,7 +195,7 @@ def test_a_write_lock_that_came_after_the_timeout_can_be_lost_without_a_conflict
 
     def late_and_lost(*arguments, **options):
         monkeypatch.setattr(site.node, "begin", begin)
-        for module in (transaction, deadline):
+        for module in (transaction, under_lease, lease_client, deadline):
             monkeypatch.setattr(module, "monotonic", lambda: late)
         session = begin(*arguments, **options)
         session.rollback()
@@ -291,6 +225,36 @@ def test_a_transaction_passes_through_the_states_that_are_drawn(site):
     states.append(opened.state)
     connection.rollback()
     assert [*states, opened.state] == list(Phase)
+
+
+@pytest.mark.parametrize("site", ["views"], indirect=True)
+def test_a_read_committed_transaction_passes_through_the_states_that_are_drawn(site):
+    connection = site.begin()
+    opened = connection.transaction
+    states = [opened.state]
+    with opened._mutex:  # which keeps the transaction from yielding
+        for step in (FIRST, MANY):
+            connection.execute(step)
+            states.append(opened.state)
+        opened.session.rollback()
+        connection.execute("SAVEPOINT s")
+        states.append(opened.state)
+    site.rows("UPDATE item SET n = 1 WHERE id = 2")
+    with pytest.raises(TransactionConflict):
+        connection.execute(FIRST)
+    states.append(opened.state)
+    connection.rollback()
+    assert [*states, opened.state] == list(transaction.TransactionState)
+
+
+def test_keep_turn_keeps_the_savepoints_and_hooks_of_a_transaction_that_has_not_written(site):
+    connection, ended = site.begin("SELECT 1 FROM item", "SAVEPOINT s"), []
+    begun = connection.transaction
+    begun.at_end.append(lambda: ended.append(True))
+    connection.keep_turn()
+    for sql in (FIRST, "ROLLBACK TO s", SECOND, "COMMIT"):
+        connection.execute(sql)
+    assert site.rows("SELECT n FROM item ORDER BY id") == [(0,), (1,), (0,)] and ended and begun.committed
 
 
 def test_each_read_sees_the_newest_rows_and_causes_no_conflict(site):
@@ -419,7 +383,7 @@ def test_a_thread_that_waits_for_its_own_other_connection_is_in_a_deadlock(site)
     holder, other = site.begin(FIRST), site.begin()
     with pytest.raises(TransactionConflict, match="deadlock detected") as raised:
         other.execute(FIRST)
-    assert holder.transaction._id in str(raised.value) and other.transaction._id in str(raised.value)
+    assert holder.transaction.activity.id in str(raised.value) and other.transaction.activity.id in str(raised.value)
     holder.commit()
 
 
@@ -665,7 +629,7 @@ def test_skip_locked_tests_only_a_few_rows_of_a_long_queue(site, monkeypatch, he
 
 def test_the_status_shows_who_waits_for_whom_and_an_operator_can_end_the_holder(site):
     holder = site.begin(FIRST)
-    waiter, name = site.start(site.connect().execute, FIRST), holder.transaction._id
+    waiter, name = site.start(site.connect().execute, FIRST), holder.transaction.activity.id
     expected = {"idle, with row locks", f"waiting for a row of {name} (row 1 of item)"}
     eventually(lambda: {each["state"] for each in site.node.status()["transactions"]} == expected, "both are listed")
     assert site.node.status()["locks"] == []
@@ -739,3 +703,11 @@ def test_a_waiter_for_a_freed_unique_value_does_not_wait_for_the_rows_next_write
     site.begin(FIRST)
     wakes.set()
     assert waiter.result().rowcount == 1
+
+
+@pytest.mark.parametrize("site", ["views"], indirect=True)
+def test_a_write_set_is_not_sent_without_the_lock_of_a_read_that_names_no_rows(site):
+    holder = site.begin(FIRST, f"SELECT DISTINCT n FROM keyless {FOR_UPDATE}")
+    holder.transaction._locks.reduce(1)
+    with pytest.raises(TransactionConflict, match="lost its lock on the table keyless"):
+        holder.commit()

@@ -43,7 +43,10 @@ def test_apply_stores_the_same_claims_and_records_as_if_it_looked_at_all_for_eac
                 holders = row_locks.drop_unclaimed(connection, holders, entry)
                 action, name = random.choice(list(LockAction)), random.choice(NAMES)
                 if action is LockAction.TAKE:
-                    connection.execute(row_locks.PUBLISH, (name, pack(({"t": {1: 1}}, None, time))))
+                    connection.execute(
+                        "INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('rows ' || ?, ?)",
+                        (name, pack(({"t": {1: 1}}, None, time))),
+                    )
                     holders = row_locks.read_holders(connection)
                 owner, lease = bytes([random.randrange(2)]), random.choice([0, 500, 3750, 3750, 9000])
                 yield entry.decide(LockRequest(action, INTERNAL + name, owner, lease))

@@ -1,0 +1,172 @@
+"""The runner of a read committed transaction that holds nothing but its row locks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+
+from ...common.clock import monotonic
+from ...exceptions import OperationalError
+from ...node.messages.locks import MAX_LOCKS
+from ...sqlite.dry_run.touched_rows import LargeWrite
+from ...sqlite.dry_run.views import NoView, View
+from ...sqlite.entry import Fence, Result
+from ...sqlite.errors import StatementError
+from ..locking.statements import LockingStatement
+from ..locking.write_set import Write
+from ..pinning import has_automatic_ids
+from ..waiting.deadline import wait_for_write_lock
+from .writing import Writing
+
+
+class NeedsLease(Exception):
+    """A statement cannot be part of a write set that is replayed on private views."""
+
+
+class ViewRunner:
+    """Runs each statement on a borrowed private view, on which the write set is replayed if others have committed.
+
+    ``freshen`` waits for the read level.
+    """
+
+    def __init__(self, writing: Writing, freshen: Callable[..., object]) -> None:
+        self._writing = writing
+        self._freshen = freshen
+        self._view: View | None = None
+        self._content = object()  # the name by which a view with the whole write set is found
+
+    def run(self, run: LockingStatement, *, writes: bool) -> Write | None:
+        """Run a statement once, and take its locks. Return None if it must run again.
+
+        Raises NeedsLease, LargeWrite or NoView if only the speculative connection can run it.
+        """
+        node, activity, deadline, _, write_set, locks, pace = self._writing
+        waited, barrier, run.needs_barrier = locks.waited, run.needs_barrier, False
+        with self._borrowed_view(barrier=barrier) as view:
+            applied = view.committed.applied
+            if not writes:
+                run.run(view.execute)
+                deadline.postpone(run.free_seconds)
+            elif not self._write_on(view, run):
+                return None
+            if run.lacked_barrier(view.committed):
+                self.forget_view()
+                return None
+            run.check_outcome(in_transaction=view.in_transaction)
+            rows = run.access_set.rows if run.access_set else ()
+            before = write_set.read_before(rows, view.committed)
+        activity.pending_work = len(run.needed)
+        if not run.lock(applied, self._make_room if node.admission.is_crowded else None):
+            if writes:
+                self.forget_view()
+            return None
+        pace.asked(locks.waited - waited)
+        write = run.as_write(changes_rows=writes)
+        if write.access_set.rows is not rows:  # SKIP LOCKED has chosen among them
+            before = [*map(dict(zip(rows, before, strict=True)).__getitem__, write.access_set.rows)]
+        write.before = before
+        return write
+
+    def _write_on(self, view: View, run: LockingStatement) -> bool:
+        """Run a write, with ids from the lock manager. Return False if it needs a newer view."""
+        view.content = None
+        view.mark()
+        while True:
+            if run.ids is not None:
+                view.continue_ids_from(*run.ids[:2])
+            run.run(view.execute)
+            self._writing.deadline.postpone(run.free_seconds)
+            if isinstance(run.outcome, StatementError):
+                if view.in_transaction:
+                    view.undo()
+                break
+            used = run.provisional_ids()
+            is_automatic = used is not None and has_automatic_ids(run.statement, used)
+            if run.access_set is None or run.access_set.unrepeatable or is_automatic is None:
+                raise NeedsLease
+            if used is None or not is_automatic:
+                break
+            if not run.lock_with_ids(used, view.committed.applied, self._make_room) or self._view is None:
+                return False
+            if run.provisional_ids() is None:
+                break
+            view.undo()
+        write_set = self._writing.write_set
+        if run.ids is not None and isinstance(run.outcome, Result) and run.outcome.new_ids is not None:
+            write_set.given_ids[run.outcome.new_ids] = run.term, self._writing.activity.lineage
+        elif isinstance(run.outcome, Result):
+            write_set.note_own_ids(run.statement, run.outcome)
+        write_set.may_violate_foreign_keys |= view.violates_foreign_keys
+        view.content = self._content
+        return True
+
+    @contextmanager
+    def _borrowed_view(self, *, barrier: bool = True) -> Iterator[View]:
+        """Lend a view of the newest state with the write set."""
+        node, activity, deadline, lease, write_set, _, pace = self._writing
+        wait_for_write_lock(lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock())
+        try:
+            view = self._view = node.views.borrow(activity, self._content, lease.pragmas)
+            if view.content is not self._content:
+                self._writing.note_state(view.committed)
+                if write_set.writes:
+                    began = monotonic()
+                    write_set.merge()
+                    write_set.replay(view.execute, write_set.writes, is_same_state=False)
+                    pace.replayed_on_view(monotonic() - began)
+                view.content = self._content
+            yield view
+        except BaseException as error:
+            if not isinstance(error, NeedsLease | LargeWrite):
+                self._discard()
+            raise
+        finally:
+            self._give_back()
+
+    def _make_room(self) -> None:
+        """Give up what other transactions could use, before a long wait."""
+        self._give_back()
+        self._writing.node.admission.leave(self._writing.activity.id)
+
+    def _give_back(self) -> None:
+        view, self._view = self._view, None
+        if view is not None:
+            self._writing.node.views.give_back(view)
+
+    def _discard(self) -> None:
+        self._view = None
+        self._writing.node.views.discard(self._writing.activity)
+
+    def forget_view(self) -> None:
+        """Note that no view has the present write set."""
+        content, self._content = self._content, object()
+        self._writing.node.views.forget(content)
+
+    def violates_foreign_keys(self) -> bool:
+        """Return whether a deferred foreign key is certainly violated on the newest state."""
+        with suppress(NoView, OperationalError), self._borrowed_view() as view:  # COMMIT meets the same trouble
+            return view.violates_foreign_keys
+        return False
+
+    def commit(self, fences: Sequence[Fence]) -> None:
+        """Send the write set. Raises like :meth:`~...node.api.Node.commit_write_set`."""
+        node, _, deadline, lease, write_set, locks, _ = self._writing
+        write_set.merge()
+        if len(parents := write_set.parents()) > MAX_LOCKS:
+            locks.acquire_parents(parents)
+        self._writing.verify_locks()
+        send = partial(
+            node.commit_write_set,
+            write_set.statements(as_run=False),
+            lease.pragmas,
+            fences=fences,
+            access=locks.access(parents),
+            preconditions=write_set.preconditions(locks.name),
+        )
+        wait_for_write_lock(lambda seconds: send(timeout=seconds), deadline.limits, deadline.for_write_lock())
+
+    def close(self) -> None:
+        """Give up the view, in whatever state a failure has left it."""
+        self._discard()
+        self.forget_view()

@@ -1,0 +1,35 @@
+"""What a read committed transaction has from its first write or lock on, wherever its statements run."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ...node.api import Node
+from ...sqlite.dry_run.views import CommittedState
+from ..activity import Activity
+from ..locking.owner import RowLocks
+from ..locking.pace import JobPace
+from ..locking.write_set import WriteSet
+from ..waiting.deadline import Deadline
+from ..waiting.lease_client import LeaseClient
+
+
+class Writing(NamedTuple):
+    """The parts that a transaction shares with its runner. The thread that holds its mutex owns them."""
+
+    node: Node
+    activity: Activity
+    deadline: Deadline
+    lease: LeaseClient
+    write_set: WriteSet
+    locks: RowLocks
+    pace: JobPace
+
+    def note_state(self, committed: CommittedState) -> None:
+        """Note the state on which a statement is about to run. Raise TransactionConflict after a restore."""
+        self.activity.note_lineage(committed.catalog.lineage)
+        self.write_set.begin(committed)
+
+    def verify_locks(self) -> None:
+        """Raise TransactionConflict unless the transaction has every lock on which its write set relies."""
+        self.locks.verify(self.write_set.locks())

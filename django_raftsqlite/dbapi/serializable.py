@@ -1,0 +1,452 @@
+"""A serializable transaction: a read snapshot that becomes a write session at its first write.
+
+These are the values of :class:`Phase`::
+
+                 a read                  a write, or a locking read
+    BEGIN ──► EMPTY ──────► SNAPSHOT ─────────────────────► HAS_WRITE_LOCK ◄───────┐
+                │                                            ▲  │ │                │ revalidate
+                └────────────────────────────────────────────┘  │ └► YIELDED ──────┤
+                  a write, a locking read, or any statement     │    (idle)        │
+                  in an immediate mode                          └► WAITS_FOR_ROW ──┘
+
+    any state ── a failed revalidation, a deadlock, an interruption ──► LOST ── ROLLBACK ──► OVER
+    any other state ── COMMIT, ROLLBACK, or a rollback by SQLite ──────────────────────► OVER
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Mapping
+from enum import Enum, auto
+from functools import partial
+from typing import Any
+
+import apsw
+
+from ..common.clock import monotonic
+from ..common.interruptions import on_interruption
+from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
+from ..node.api import Ended, LeaseLost, Moved, WriteSession
+from ..sqlite.dry_run.commands import Command
+from ..sqlite.entry import Base, Counts, NewIds, Parameters, Result, Statement, result_digest
+from ..sqlite.errors import StatementError
+from ..sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
+from ..sqlite.tables import read_base
+from .counting import Inserted
+from .errors import from_statement
+from .locking.owner import RowLocked
+from .pinning import NewRows
+from .reading import Reader
+from .script import Read, Script, Step
+from .transaction import Transaction
+from .waiting.deadline import is_outage
+from .waiting.lease_client import not_in_time
+
+
+class Phase(Enum):
+    """Where a serializable transaction is between BEGIN and its end."""
+
+    EMPTY = auto()
+    """The transaction has neither a snapshot nor a write session."""
+    SNAPSHOT = auto()
+    """The transaction reads from a snapshot of this node's file."""
+    HAS_WRITE_LOCK = auto()
+    """The transaction runs speculatively. If the host has revoked the write lock, the next statement finds out."""
+    YIELDED = auto()
+    """The transaction has yielded the write lock, and its next statement revalidates it."""
+    WAITS_FOR_ROW = auto()
+    """A statement or COMMIT has met a row lock, and runs again when the row is free."""
+    LOST = auto()
+    """A failure has rolled the transaction back, and only ROLLBACK is accepted."""
+    OVER = auto()
+    """The lease is released, and the connection is in autocommit mode again."""
+
+
+class SerializableTransaction(Transaction):
+    """A transaction whose reads are all still true when it commits.
+
+    If its session becomes invalid (the database, the leader or the host changed, or the lease was recalled), the
+    transaction is *revalidated*: the script runs again on the newest state, and the transaction continues if all
+    results are the same. The same happens at the next read or write if the node has ended a snapshot that is too old.
+
+    Invariants: ``_script`` holds every result that the application saw, in order, also those that ROLLBACK TO has
+    undone. ``_net`` holds the statements that COMMIT sends. ``new_rows`` has the ids that the transaction was given.
+    """
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._timeout = self.deadline.limits.cluster
+        self._snapshot_lost: str | None = None  # why the node ended the snapshot
+        self._ended_session: WriteSession | None = None  # the session that ended when the transaction yielded
+        self._script = Script()
+        self._net: list[Step] = []
+        self._script_base: Base | None = None  # the state on which the whole script last gave its results
+        self._waits_for_row = False
+        self.new_rows = NewRows()
+
+    @property
+    def state(self) -> Phase:
+        """The transaction's state."""
+        if self.over:
+            return Phase.OVER
+        if self.lost is not None:
+            return Phase.LOST
+        if self._waits_for_row:
+            return Phase.WAITS_FOR_ROW
+        if self.session is not None:
+            return Phase.YIELDED if self.session is self._ended_session else Phase.HAS_WRITE_LOCK
+        return Phase.EMPTY if self.reader is None else Phase.SNAPSHOT
+
+    @property
+    def has_written(self) -> bool:
+        return any(step.undone for step in self._net)
+
+    @property
+    def is_writing(self) -> bool:
+        return self.session is not None
+
+    def given_ids(self) -> Mapping[NewIds, object]:
+        return self.new_rows.given()
+
+    def _active_session(self) -> WriteSession | None:
+        return self.session if self.state is Phase.HAS_WRITE_LOCK else None
+
+    # ---- reads in the snapshot
+
+    def _note_snapshot(self, reader: Reader, base: Base) -> None:
+        """Raise TransactionConflict if the node has ended an earlier snapshot, and a result has changed since."""
+        why, is_same = self._snapshot_lost, base.lineage == self.activity.lineage
+        try:
+            if why is not None and not (is_same and self._script.holds_on(reader.connection)):
+                raise TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
+        except BaseException as error:
+            self._lose(error)
+            raise
+        self.base, self.activity.lineage = base, base.lineage
+
+    def give_up(self, why: str, /) -> None:
+        """The next read opens a new snapshot, and fails with the reason ``why`` if an earlier result has changed."""
+        self._snapshot_lost = why
+        super().give_up(why)
+
+    def record(self, sql: str, parameters: Parameters, counts: Counts | None, /) -> Read:
+        return self._script.read(Statement(sql, parameters, *self.activity.time_and_seed(), counts=counts))
+
+    def record_unrepeatable(self, sql: str, why: str, /) -> None:
+        self._script.unrepeatable(sql, f"{why}, and cannot be checked again")
+
+    # ---- the write session
+
+    def write(
+        self,
+        pragmas: Mapping[str, int],
+        *,
+        reason: str,
+        nowait: bool = False,
+        unless_empty: Statement | None = None,
+    ) -> None:
+        """Take the write lease and begin a write session, if all earlier reads still give the same results.
+
+        ``unless_empty`` is a SELECT. If it returns no rows once the write lock is held, the lease is released
+        at once, and the transaction stays unchanged, without a session.
+
+        If this raises TransactionConflict or Ended, the transaction was rolled back. After LeaseTimeout or
+        Unavailable, the transaction continues unchanged.
+        """
+        if self.session is not None:
+            return
+        self._readers.drain()
+        self.lease.pragmas, self.lease.reason, self.activity.statement = dict(pragmas), reason, reason
+        deadline = self.deadline.for_write_lock()
+        try:
+            if unless_empty is not None:
+                session = self._begin_unless_empty(unless_empty, deadline)
+            else:
+                session = self._begin_at_once() if nowait else self._begin(deadline)
+        except Ended as error:
+            self._lose(error)
+            raise
+        if session is None:
+            return
+        try:
+            self.activity.lineage = self.activity.lineage or session.base.lineage
+            if self.base is not None and session.base != self.base:
+                session = self._run_again(session, deadline)
+            elif self._savepoints:
+                session = self._open_savepoints(session, deadline)
+        except BaseException as error:
+            session.rollback()
+            if isinstance(error, TransactionConflict | Ended):
+                self._lose(error)
+            raise
+        self.lease.session = session
+        self.activity.note_first_write(reason)
+        self._script_base = self.seen = session.base
+        self._close_snapshot()
+        if self.defer_foreign_keys:
+            self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
+
+    def _begin(self, deadline: float) -> WriteSession:
+        return self.lease.wait(deadline, self._request_write_lock)
+
+    def _begin_at_once(self) -> WriteSession:
+        """Begin a session for a SELECT with NOWAIT, which concerns only rows if the transaction locks rows."""
+        if not self.policy.locks_rows:
+            return self._request_write_lock(self._timeout, nowait=True)
+        try:
+            return self._request_write_lock(self._timeout)
+        except (LeaseTimeout, Unavailable) as error:
+            if is_outage(error):
+                raise
+            why = str(error).removeprefix("database is locked: ")
+            raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
+
+    @abstractmethod
+    def _request_write_lock(self, timeout: float, **options: Any) -> WriteSession:
+        """Return a new session. The ``options`` are those of the lease client's request."""
+
+    def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
+        """Begin a session, and return it if ``select`` returns rows there. Otherwise roll back and return None."""
+        while True:
+            session = self._begin(deadline)
+            try:
+                empty = _is_empty(session, select, deadline)
+            except (LeaseLost, HostLost):
+                continue
+            except BaseException:
+                session.rollback()
+                raise
+            if not empty:
+                return session
+            session.rollback()
+            return None
+
+    def _open_savepoints(self, session: WriteSession, deadline: float) -> WriteSession:
+        try:
+            session.repeat([savepoint.statement for savepoint in self._savepoints])
+        except (Moved, LeaseLost, HostLost) as error:
+            return self._run_again(session, deadline, error)
+        return session
+
+    def _run_again(self, session: WriteSession, deadline: float, cause: Exception | None = None) -> WriteSession:
+        """Revalidate the transaction, and return the write session on which the script ran again.
+
+        ``cause`` is the error that invalidated ``session``, if any. Moved means that the node rolled the speculative
+        connection back to apply log entries but kept the lease, so ``session`` is resumed. After any other error, a
+        new session is begun, and after RowLocked the row is awaited first. Raise TransactionConflict if the results
+        have changed, or if the wait for the lease times out.
+        """
+        self._node.note("rebases")
+        while True:
+            try:
+                if isinstance(cause, RowLocked):
+                    self._waits_for_row = True
+                    self._wait_for_row(session, cause)
+                    self._waits_for_row = False
+                    deadline = self.deadline.for_write_lock()
+                if isinstance(cause, Moved):
+                    session.resume()
+                elif cause is not None:
+                    session.rollback()
+                    session = self._begin(deadline)
+                self.activity.note_lineage(session.base.lineage)
+                self.seen = session.base
+                began = monotonic()
+                self._script.check(partial(self._repeat, session))
+                self.deadline.postpone(monotonic() - began)
+            except RowLocked as error:
+                cause = error
+                continue
+            except (Moved, LeaseLost, HostLost) as error:
+                cause = error
+                if isinstance(error, HostLost):  # not even a long job waits for a host without a limit
+                    deadline = min(deadline, monotonic() + self.deadline.limits.write_lock)
+                if monotonic() < deadline:
+                    continue
+                session.rollback()
+                raise not_in_time(error) from error
+            except BaseException as error:
+                session.rollback()
+                if isinstance(error, LeaseTimeout) and self.state is not Phase.WAITS_FOR_ROW:
+                    raise not_in_time(error) from error
+                raise
+            finally:
+                self._waits_for_row = False
+            self._script_base = session.base
+            return session
+
+    @abstractmethod
+    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        """Release the write lock, and wait until the statement that met a row lock should run again."""
+
+    @abstractmethod
+    def _repeat(self, session: WriteSession, commands: list[Command]) -> list[Result | StatementError]:
+        """Run commands speculatively, and return their outcomes. Raise RowLocked if one of them must wait."""
+
+    def _revalidate(self, cause: Exception) -> None:
+        """Run the script again on the newest state, after the error ``cause`` invalidated the write session.
+
+        If that fails for any reason, the transaction is rolled back and accepts only ROLLBACK.
+        """
+        assert self.session is not None
+        on_interruption(self.session.rollback)
+        session, self.lease.session = self.session, None
+        try:
+            if not isinstance(cause, RowLocked) and monotonic() >= self.deadline.for_statement():
+                session.rollback()
+                raise not_in_time(cause) from cause
+            self.lease.session = self._run_again(session, self.deadline.for_write_lock(), cause)
+        except BaseException as error:
+            self._lose(error)
+            raise
+
+    def execute(
+        self,
+        sql: str,
+        parameters: Parameters,
+        *,
+        writes: bool,
+        undone: bool = True,
+        counts: Counts | None = None,
+        nowait: bool = False,
+    ) -> Result:
+        """The statement enters the script, unless SKIP LOCKED has found nothing. So it may later find rows."""
+        statement = Statement(sql, parameters, *self.activity.time_and_seed(), counts=counts)
+        self.activity.statement, self.inserted = sql, None
+        try:
+            result = self._run(statement, nowait=nowait)
+        except StatementError as error:
+            if writes:
+                expected = statement._replace(expect=result_digest(error.applied_code, None))
+                self._record_write(Step(expected, undone=undone), error)
+            else:
+                self._record_read(statement, error)
+            assert self.session is not None
+            failure = from_statement(error)
+            if error.code & 0xFF == apsw.SQLITE_INTERRUPT:
+                self._lose(failure)  # Later statements of the same block must not commit without this one.
+            elif not self.session.in_transaction:
+                self._end()
+            raise failure from error
+        if result.lastrowid is not None:
+            self.inserted = Inserted(result.lastrowid)
+        if writes:
+            expected = statement._replace(expect=result_digest(0, result))
+            self._record_write(Step(expected, self.inserted, undone=undone), result)
+        elif result.rows or FOR_UPDATE_SKIP_LOCKED not in markers(sql).values():
+            self._record_read(statement, result)
+        return result
+
+    @abstractmethod
+    def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
+        """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if the host must run it."""
+
+    def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
+        self._script.add(step)
+        if isinstance(outcome, Result):
+            self.new_rows.wrote(step, outcome)
+        if isinstance(outcome, Result) or outcome.keeps:
+            self._net.append(step)
+
+    def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
+        if isinstance(outcome, Result):
+            self.new_rows.read(statement.sql, outcome)
+            self._script.read(statement).end(outcome, None)
+        else:
+            self._script.read(statement).end(None, outcome)
+
+    def _run(self, statement: Statement, *, nowait: bool) -> Result:
+        while True:
+            try:
+                return self._timed(statement)
+            except StatementError:
+                raise
+            except RowLocked as blocked:
+                if nowait:
+                    raise blocked.as_timeout() from blocked
+                self._revalidate(blocked)
+            except (Moved, LeaseLost, HostLost) as error:
+                self._revalidate(error)
+            except BaseException as error:
+                # The statement may or may not have run.
+                self._lose(error)
+                raise
+
+    def _timed(self, statement: Statement) -> Result:
+        assert self.session is not None
+        began = monotonic()
+        try:
+            (outcome,) = self._repeat(self.session, [statement])
+        finally:
+            self.deadline.postpone(seconds := monotonic() - began)
+            self.activity.note_duration(statement.sql, seconds)
+        if isinstance(outcome, StatementError):
+            raise outcome
+        return outcome
+
+    # ---- savepoints
+
+    def _count_writes(self) -> int:
+        return len(self._net)
+
+    def _truncate_writes(self, mark: int) -> None:
+        self._net[mark:] = [write for write in self._net[mark:] if not write.undone]
+
+    def _control(self, sql: str) -> None:
+        if self.session is not None:
+            self.execute(sql, None, writes=False)
+        else:
+            self.record(sql, None, None).end(Result(), None)
+
+    # ---- the end
+
+    def _saw_the_newest(self) -> bool:
+        """Return whether the state on which the transaction has run is committed, and is still the newest.
+
+        The state may include earlier COMMITs that are still being replicated, and those may yet fail. A partitioned
+        node may also have lost the lease to another node. The transaction would then have read data that is never
+        committed, or that is out of date.
+        """
+        if self.session is None:
+            return True
+        try:
+            self._node.read_barrier(timeout=self._timeout)
+        except HostLost:
+            return False
+        return self.session.base == read_base(self._readers.idle().connection)
+
+    def _commit(self) -> None:
+        while True:
+            assert self.session is not None
+            try:
+                self._send_commit(self.session, [step.statement for step in self._net])
+            except (RowLocked, Moved, LeaseLost, HostLost) as cause:
+                self._revalidate(cause)
+            else:
+                self.seen = None
+                return
+
+    @abstractmethod
+    def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
+        """Commit the transaction's writes."""
+
+    def _survives_interruption(self) -> bool:
+        may_be_unchecked = self.reader is not None and self._snapshot_lost is not None
+        return not (self._ended_session or self.seen or may_be_unchecked) and super()._survives_interruption()
+
+
+def _is_empty(session: WriteSession, select: Statement, deadline: float) -> bool:
+    """Run a SELECT on ``session``, and return whether the result has no rows.
+
+    On a SQL error, return False. The caller then runs the SELECT normally, which raises the error to the application.
+    Raise LeaseLost, HostLost or LeaseTimeout.
+    """
+    while True:
+        try:
+            (outcome,) = session.repeat([select])
+        except Moved:
+            if monotonic() >= deadline:
+                raise LeaseTimeout("database is locked: other transactions repeatedly committed first") from None
+            session.resume()
+        else:
+            return isinstance(outcome, Result) and not outcome.rows

@@ -1,0 +1,111 @@
+"""A transaction's requests for the write lease, and the terms on which it keeps the lease."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+from ...common.clock import monotonic
+from ...exceptions import HostLost, LeaseTimeout, TransactionConflict
+from ...node.api import MAX_PAUSE_SECONDS, LeaseLost, LockTimeouts, Node, WriteSession, Yields
+from ..activity import Activity
+from .deadline import Deadline, wait_for_write_lock
+from .modes import Policy
+
+FIRST_PAUSE_SECONDS = 0.003
+"""The idle time after which a concurrent transaction first yields. It doubles up to MAX_PAUSE_SECONDS."""
+
+
+class LeaseClient:
+    """One transaction's ``policy`` and ``timeouts``, and its write ``session``, if it has one.
+
+    Each session begins with the ``pragmas``, and ``reason`` is the statement that first needed one. The thread that
+    holds the transaction's mutex owns the object.
+    """
+
+    def __init__(
+        self, node: Node, activity: Activity, deadline: Deadline, policy: Policy, timeouts: LockTimeouts | None
+    ) -> None:
+        self._node = node
+        self._activity = activity
+        self._deadline = deadline
+        self.policy = policy
+        self.timeouts = timeouts or LockTimeouts(wanted=deadline.limits.cluster)
+        self.session: WriteSession | None = None
+        self.pragmas: dict[str, int] = {}
+        self.reason = ""
+        late = node.config.lease_timeout if policy.yields is Yields.LATE else None
+        pause = FIRST_PAUSE_SECONDS if self.yields_soon else late
+        self.timeouts = self.timeouts._replace(pause=pause or inf, patience=deadline.limits.patience)
+        if policy.reads_take_lock:
+            self.timeouts = self._idling_longer()
+
+    @property
+    def yields_soon(self) -> bool:
+        """Whether the transaction lets other writers pass when it idles for milliseconds."""
+        return self.policy.yields >= Yields.SOON
+
+    def wait(self, until: float, request: Callable[..., WriteSession]) -> WriteSession:
+        """Call ``request`` ``until`` a time, with each attempt's timeout and the time at which the first began."""
+        return wait_for_write_lock(partial(request, since=monotonic()), self._deadline.limits, until)
+
+    def request(
+        self, on_idle: Callable[[], object], timeout: float, *, since: float = inf, nowait: bool = False
+    ) -> WriteSession:
+        """Return a new session. The watcher calls ``on_idle`` whenever that keeps other writers waiting."""
+        watcher, deadline, policy = self._node.watcher, monotonic() + timeout, self.policy
+        watcher.watch(self._activity.id, on_idle, at_once=self.yields_soon)
+        author = self._activity.author()._replace(
+            watcher=watcher.id,
+            takes_locks=policy.locks_rows,
+            needs_committed=not policy.checks_reads,
+            waited=max(monotonic() - since, 0.0),
+        )
+        while True:
+            with suppress(LeaseLost):
+                return self._node.begin(
+                    self.pragmas,
+                    reason=self.reason,
+                    timeout=timeout,
+                    nowait=nowait,
+                    allowance=self.timeouts_for_host(),
+                    author=author,
+                )
+            if monotonic() >= deadline:
+                raise LeaseTimeout("database is locked: the transaction repeatedly lost the write lease")
+
+    def timeouts_for_host(self) -> LockTimeouts:
+        """Return the limits by which the host judges the session."""
+        if self.policy.yields is Yields.NEVER:
+            return self.timeouts.staying()
+        return self.timeouts._replace(yields=self.policy.yields)
+
+    def stay(self) -> None:
+        """Keep the write lease while idle. The application has asked for a lock, and does not expect a conflict."""
+        self.follow(self.policy.staying(), self._idling_longer())
+
+    def _idling_longer(self) -> LockTimeouts:
+        idle = 0.0 if self._node.config.fixed_lease_timeout else self._deadline.limits.statement
+        return self.timeouts._replace(idle=max(idle, self.timeouts.idle))
+
+    def idle_longer(self, factor: float = 2) -> None:
+        """Let the next session idle for longer before it yields."""
+        self.timeouts = self.timeouts._replace(pause=min(factor * self.timeouts.pause, MAX_PAUSE_SECONDS))
+
+    def follow(self, policy: Policy, timeouts: LockTimeouts) -> None:
+        """Change the policy and the time limits, and tell the host."""
+        if (policy, timeouts) != (self.policy, self.timeouts):
+            self.policy, self.timeouts = policy, timeouts
+            if self.session is not None:
+                with suppress(LeaseLost, HostLost):  # the next statement begins another session, with these limits
+                    self.session.allow(self.timeouts_for_host())
+
+
+def not_in_time(error: Exception) -> TransactionConflict:
+    """Return the error for a transaction that has lost the write lease for good."""
+    return TransactionConflict(
+        f"the transaction was rolled back: it lost the write lease ({error}) and did not get it back in time; "
+        "nothing of it was committed and it can be retried as a whole"
+    )

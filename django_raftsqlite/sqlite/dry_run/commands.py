@@ -1,0 +1,52 @@
+"""What a transaction can ask of a private view or the speculative connection. Only statements enter the log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from ..entry import Statement, make_statement
+
+
+class Replay(NamedTuple):
+    """Run ``encoded`` pinned statements, without access sets. The rowcount is 0 if a result differs."""
+
+    encoded: Sequence[bytes]
+
+
+class RecordRows(NamedTuple):
+    """Run a write that locks single rows even if it is large: near one of the ``tables``, or anywhere for ""."""
+
+    statement: Statement
+    tables: Sequence[str]
+
+
+class HashRows(NamedTuple):
+    """Run a query, and return one row with the number and the hash of its first ``limit`` rows."""
+
+    statement: Statement
+    limit: int
+
+
+Command = Statement | Replay | RecordRows | HashRows
+_KINDS: tuple[Any, ...] = (Statement, Replay, RecordRows, HashRows)
+
+
+def statement_of(command: Command) -> Statement:
+    """Return a command's statement, or a description in its place."""
+    if isinstance(command, Replay):
+        return Statement("-- replay the write set", None, 0, 0)
+    return command if isinstance(command, Statement) else command.statement
+
+
+def encode_command(command: Command) -> tuple[int, Command]:
+    """Return a command in a form for msgpack."""
+    return _KINDS.index(type(command)), command
+
+
+def decode_command(kind: int, fields: Sequence[Any]) -> Command:
+    """Return the command that :func:`encode_command` has encoded. Raises TypeError and LookupError."""
+    if (made := _KINDS[kind]) is Statement:
+        return make_statement(fields)
+    command: Command = Replay(*fields) if made is Replay else made(make_statement(fields[0]), *fields[1:])
+    return command
