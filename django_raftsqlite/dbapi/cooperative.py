@@ -159,7 +159,7 @@ class CooperativeTransaction(SerializableTransaction):
             self._locks.acquire_parents(blocked.locks)
             return
         drains = self.policy.exclusive or not self.policy.locks_rows
-        self._locks.acquire(blocked.locks, Action.DRAIN if drains else Action.WAIT)
+        self._locks.acquire(blocked.locks, Action.WAIT_WITH_BACKOFF if drains else Action.WAIT)
 
     # ---- statements
 

@@ -30,7 +30,7 @@ from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import RequestRefused
 from .cluster.leader_client import LeaderClient, PendingItem
-from .cluster.lease import Behind, LeaseQueue, WriteLock, WriteLockDenied, take_write_lock
+from .cluster.lease import Behind, LeaseQueue, WriteLockDenied, WriteLockRequest, take_write_lock
 from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
@@ -299,10 +299,12 @@ class Calls:
         timeouts: LockTimeouts = UNLIMITED,
         author: Author = NOBODY,
     ) -> LocalSession:
-        write_lock = WriteLock(f"process {os.getpid()}", reason, nowait=nowait, timeouts=timeouts, author=author)
+        write_lock = WriteLockRequest(
+            f"process {os.getpid()}", reason, nowait=nowait, timeouts=timeouts, author=author
+        )
         return self.begin_turn(write_lock, pragmas, timeout=timeout)
 
-    def begin_turn(self, write_lock: WriteLock, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
+    def begin_turn(self, write_lock: WriteLockRequest, pragmas: Mapping[str, int], *, timeout: float) -> LocalSession:
         """Wait until ``write_lock`` is granted, and return a session that runs the transaction.
 
         The transaction may belong to this process or to an attached one. ``write_lock`` must not have been queued
@@ -332,7 +334,7 @@ class Calls:
             self.abandon(write_lock, ROLLED_BACK)
             raise
 
-    def abandon(self, write_lock: WriteLock, how: str) -> None:
+    def abandon(self, write_lock: WriteLockRequest, how: str) -> None:
         """End a request for the write lock, whether queued, granted or over. ``how`` is its outcome, in words."""
         self._arbiter.leave(write_lock)
         self._lease_queue.leave(write_lock)
@@ -359,7 +361,7 @@ class Calls:
         """Start the timeout for a session's wait for SQLite's writer. Return a function for the remaining seconds."""
         return self._deadline_clock.until(self._deadline_clock.now() + self.config.timeout)
 
-    def _not_granted(self, write_lock: WriteLock) -> Error:
+    def _not_granted(self, write_lock: WriteLockRequest) -> Error:
         holder = self._lease_queue.leave(write_lock)
         view = self.view
         reachable = view.leader == self.config.address or view.leader in view.connected

@@ -40,7 +40,7 @@ from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import Health
 from .cluster.leader_client import LeaderClient, PendingItem
-from .cluster.lease import LeaseQueue, WriteLock
+from .cluster.lease import LeaseQueue, WriteLockRequest
 from .cluster.member_changes import MemberChangeSender
 from .cluster.member_lookup import MemberLookup
 from .cluster.member_reports import MemberReports
@@ -681,7 +681,7 @@ class HostedNode(Calls):
     def defer_lease(self, claim: bytes, index: int) -> None:
         self._driver.call(self._leader_client.defer, claim, index)
 
-    def interrupt(self, write_lock: WriteLock) -> None:
+    def interrupt(self, write_lock: WriteLockRequest) -> None:
         self._arbiter.interrupt(write_lock)
 
     def fail(self, reason: str, *, log_full: bool = False, reopens: bool = False) -> None:

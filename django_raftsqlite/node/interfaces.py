@@ -15,7 +15,7 @@ from .messages.members import MemberReport, Message
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
-    from .cluster.lease import WriteLock
+    from .cluster.lease import WriteLockRequest
 
 Outcomes = list[tuple[RequestId, Outcome]]
 
@@ -133,7 +133,7 @@ class Host(Protocol):
     def defer_lease(self, claim: bytes, index: int) -> None:
         """Let other nodes use the write lease until this node has caught up to log index ``index``."""
 
-    def interrupt(self, write_lock: WriteLock) -> None:
+    def interrupt(self, write_lock: WriteLockRequest) -> None:
         """Stop the statement of a transaction that has lost the write lock."""
 
     # The loop thread

@@ -34,7 +34,7 @@ from django_raftsqlite.node.api import LeaseLost, Moved, NodeConfig, WriteSessio
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.attach import wire as socketpath
 from django_raftsqlite.node.attach.client import AttachedSession
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity import suspect as suspicion
 from django_raftsqlite.node.process import ProcessNode
@@ -570,7 +570,7 @@ def test_a_node_at_rest_looks_around_soon_once_somebody_waits(
 
         def wait_and_look() -> None:
             node._schedule_tick(host.IDLE_TICK_SECONDS)
-            node._lease_queue.take(WriteLock("a test", "SELECT 1"))
+            node._lease_queue.take(WriteLockRequest("a test", "SELECT 1"))
             node.on_events()
             assert node._timer is not None
             found.set_result((node._idle, node._timer.when() - node._driver.loop.time()))

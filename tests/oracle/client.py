@@ -145,7 +145,7 @@ class Client:
 
         def graph(manager: Any) -> Any:
             holders = [*manager._holders.values(), *manager.revoked]
-            waits = {each.owner.thread: [b.owner.thread for b in manager._blockers(each)] for each in holders}
+            waits = {each.owner.thread: [b.owner.thread for b in manager.queues.blockers(each)] for each in holders}
             return waits if manager.term and len(waits) == len(holders) and not manager.revoked else None
 
         connection.ensure_connection()

@@ -10,7 +10,9 @@ from django_raftsqlite.raft.engine.consensus import payload_of
 from django_raftsqlite.raft.members import Members
 from django_raftsqlite.raft.storage.log import CONFIGURATION
 from django_raftsqlite.sqlite.entry import Outcome, RequestId, Status
+from tests.support.row_locks import manager_of
 
+from .lock_invariants import check_locks
 from .restores import Rows
 from .world import Violation
 
@@ -79,6 +81,7 @@ class Checks:
         host = machine.host
         if host is None:
             return
+        check_locks(manager_of(host))
         if host.failed is not None or host._applier.stuck is not None:
             machine.could_always_apply = False
         if host.failed is not None and self.simulation.changes.stopped(machine, host.failed):

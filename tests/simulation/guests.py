@@ -10,7 +10,7 @@ from django_raftsqlite.exceptions import HostLost, OperationalError, Unavailable
 from django_raftsqlite.node.api import Backend
 from django_raftsqlite.node.attach import wire
 from django_raftsqlite.node.backends import Backends
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from django_raftsqlite.node.process import ProcessNode
 
 from .machine import Machine
@@ -68,7 +68,7 @@ class GuestBackend:
 
         def begin() -> Any:
             session = host.begin_turn(
-                WriteLock(f"process {self._guest.pid}", reason, **settings), pragmas, timeout=timeout
+                WriteLockRequest(f"process {self._guest.pid}", reason, **settings), pragmas, timeout=timeout
             )
             begun.append(session)
             if abandoned or not self._guest.alive:

@@ -24,8 +24,10 @@ from django_raftsqlite.node.integrity.verification import Verification
 from django_raftsqlite.node.log.snapshot_target import SnapshotTarget
 from django_raftsqlite.node.messages.locks import Access
 from django_raftsqlite.node.reads.visibility import Visibility
+from django_raftsqlite.node.rows.ids import IdCounters
 from django_raftsqlite.node.rows.lock_manager import LockManager
-from django_raftsqlite.node.rows.lock_table import LockTable
+from django_raftsqlite.node.rows.lock_table import Holder, LockTable, State
+from django_raftsqlite.node.rows.recovery import Recovery
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
 from django_raftsqlite.raft.engine import consensus, holders, outbox, progress
@@ -649,20 +651,27 @@ def revocations_unstored() -> list[Patch]:
 
 
 def reports_trusted() -> list[Patch]:
-    return [(LockManager, "_was_used", lambda *_: False)]
+    return [(Recovery, "_was_used", lambda *_: False)]
 
 
 def ids_unreported() -> list[Patch]:
-    return [(LockManager, "_raise_counters", lambda *_: None)]
+    advance = IdCounters.advance
+
+    def only_for_requests(counters: IdCounters, holder: Holder, *ids: Any) -> None:
+        if holder.state is State.ACTIVE:
+            advance(counters, holder, *ids)
+
+    return [(IdCounters, "advance", only_for_requests)]
 
 
 def floors_forgotten() -> list[Patch]:
     note = LockTable._note
 
-    def forget(locks: LockTable, table: Any, key: int, entry: int) -> None:
-        note(locks, table, key, entry)
+    def forget(locks: LockTable, table: Any, *arguments: Any) -> None:
+        note(locks, table, *arguments)
         if table.has_forgotten:
-            table.entries.clear()
+            table.writes.clear()
+            table.references.clear()
 
     return [(LockTable, "_note", forget)]
 

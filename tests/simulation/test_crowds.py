@@ -10,7 +10,7 @@ import pytest
 from django_raftsqlite.exceptions import LeaseTimeout, TransactionConflict
 from django_raftsqlite.management.text import render_overview
 from django_raftsqlite.node import admission
-from django_raftsqlite.node.rows.lock_manager import DRAIN_SECONDS
+from django_raftsqlite.node.rows.lock_queues import BLOCKING_SECONDS
 from django_raftsqlite.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
@@ -206,7 +206,7 @@ def test_a_migration_that_waits_for_a_job_lets_visitors_pass_and_names_the_job(m
         (name,), migrating = cluster.first.row_locks, migration(cluster)
         cluster.let_pass(0.1)
         waits = [cluster.do(cluster.third, atomic(cluster, THIRD, 0.3)).seconds - 0.3 for _ in range(15)]
-        assert waits[0] < DRAIN_SECONDS + 0.1 and max(waits[1:]) < 0.1
+        assert waits[0] < BLOCKING_SECONDS + 0.1 and max(waits[1:]) < 0.1
         assert not migrating.over and f"waits for transaction {name}" in warned[0][0] % warned[0][1:]
         assert results(cluster, job, migrating) == [[101], []]
 

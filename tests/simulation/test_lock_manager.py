@@ -11,6 +11,7 @@ from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.gateway.retried_ids import RetriedIds
 from django_raftsqlite.node.cluster.leader_client import LeaderClient
 from django_raftsqlite.node.rows import lock_table
+from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite import lock_modes
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.row_locks import ignored_locks
@@ -73,6 +74,21 @@ def test_apply_refuses_a_write_set_whose_row_the_lock_manager_gave_away():
 def test_the_simulation_notices_two_transactions_that_have_only_locked_one_row():
     with pytest.raises(Violation, match="both held"), scripted() as cluster, ignored_locks():
         results(cluster, *(hold(cluster, machine, LOCK_FIRST, 1.0) for machine in cluster.machines))
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "faulty", "violation"),
+    [
+        (lock_table, "conflicts", lambda _mode: 0, "both have key"),
+        (lock_table, "_unindex", lambda *_: None, "keeps a lock"),
+        (lock_table.LockTable, "release", lambda *_: None, "belong to nobody"),
+        (LockManager, "_wake", lambda *_: None, "which is free"),
+        (LockManager, "_wait_for", lambda *_: None, "exactly the unanswered requests"),
+    ],
+)
+def test_the_simulation_notices_a_fault_of_the_lock_manager_at_once(owner, name, faulty, violation):
+    with pytest.raises(Violation, match=violation), scripted() as cluster, mock.patch.object(owner, name, faulty):
+        results(cluster, *(hold(cluster, machine, LOCK_FIRST, 0.2) for machine in cluster.machines))
 
 
 def test_a_commit_that_is_resent_after_its_locks_were_freed_succeeds_once():

@@ -368,7 +368,7 @@ class RowLocks:
             self.send_reductions()  # a later one would take a lock away that this request gets
         reduced, self._reduced = self._reduced[:MAX_LOCKS], self._reduced[MAX_LOCKS:]
         fields |= {"number": next(self._numbers), "term": self._term if self._granted else 0, "lease": self._lease}
-        fields.setdefault("is_new", not self._held and action is not Action.DRAIN)
+        fields.setdefault("is_new", not self._held and action is not Action.WAIT_WITH_BACKOFF)
         call, began = LockCall(self.describe(), action, locks, reduced, **fields), monotonic()
         try:
             for answer in self._answers(call, on_wait):

@@ -14,7 +14,7 @@ from ...common.disks import free_bytes
 from ...sqlite.errors import ForeignWrite, LostWrite
 from ...sqlite.file.database_file import DatabaseFile
 from ...sqlite.text import shortened
-from ..cluster.lease import WriteLock
+from ..cluster.lease import WriteLockRequest
 from ..interfaces import Host
 from .old_readers import FAR_ABOVE
 from .speculation import WriterArbiter
@@ -69,7 +69,7 @@ class Checkpoints:
         self._configured_limit = limit
         self._name = name
         self._since: float | None = None
-        self._interrupted: WriteLock | None = None
+        self._interrupted: WriteLockRequest | None = None
         self._shrinks = False
         self._frames, self._quiet_since = 0, 0.0
         self._forget()

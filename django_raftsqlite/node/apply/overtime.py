@@ -6,7 +6,7 @@ import re
 
 from ...common.clock import monotonic
 from ...sqlite.text import masked
-from ..cluster.lease import WriteLock
+from ..cluster.lease import WriteLockRequest
 
 _CHECK_AFTER_SECONDS = 1.0
 """The running time after which a statement is stopped if the process that sent the statement has ended."""
@@ -49,7 +49,7 @@ class Running:
         self._interrupted = self._interrupted or monotonic()
         return monotonic() - self._interrupted > _ABANDON_AFTER_SECONDS
 
-    def overtime(self, write_lock: WriteLock, *, wanted: bool) -> str | None:
+    def overtime(self, write_lock: WriteLockRequest, *, wanted: bool) -> str | None:
         """Return the reason to stop the statement now, or None. Any thread.
 
         ``wanted`` means that other writers are waiting for the write lease.

@@ -12,7 +12,7 @@ from ...sqlite.dry_run.commands import Command, statement_of
 from ...sqlite.entry import Base, Outcome, Result, SeenChanges, Status
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import LeaseLost, LockTimeouts, Urgency
-from ..cluster.lease import LeaseQueue, WriteLock
+from ..cluster.lease import LeaseQueue, WriteLockRequest
 from ..cluster.transactions import COMMITTED, ROLLED_BACK, UNKNOWN, Transactions
 from ..requests import Request
 from .speculation import WriterArbiter
@@ -37,7 +37,7 @@ class LocalSession:
         self,
         arbiter: WriterArbiter,
         lease_queue: LeaseQueue,
-        write_lock: WriteLock,
+        write_lock: WriteLockRequest,
         pragmas: Mapping[str, int],
         *,
         calls: Calls,

@@ -24,7 +24,7 @@ from ...sqlite.entry import (
 )
 from ...sqlite.errors import NodeFault, StatementError
 from ..api import Ended, LeaseLost, Moved, Yields
-from ..cluster.lease import WriteLock
+from ..cluster.lease import WriteLockRequest
 from ..requests import Request
 from .overtime import Running
 
@@ -78,22 +78,22 @@ class WriterArbiter:
         self._speculative = speculative
         self._mutex = threading.RLock()  # which knows its owner, also after an interruption
         self._settled = Condition(self._mutex)
-        self._write_lock: WriteLock | None = None
+        self._write_lock: WriteLockRequest | None = None
         self._applying = False
         self._committing: list[Committing] = []
         self._pragmas: Mapping[str, int] = {}
         self._running: Running | None = None
 
     @property
-    def write_lock(self) -> WriteLock | None:
+    def write_lock(self) -> WriteLockRequest | None:
         """The request of the transaction that is now on the speculative connection, or None. Any thread."""
         return self._write_lock
 
-    def is_idle(self, write_lock: WriteLock) -> bool:
+    def is_idle(self, write_lock: WriteLockRequest) -> bool:
         """Return whether the holder's transaction is open, and between two statements. Any thread."""
         return self._write_lock is write_lock and not write_lock.timer.busy
 
-    def enter(self, write_lock: WriteLock, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
+    def enter(self, write_lock: WriteLockRequest, pragmas: Mapping[str, int], left: Callable[[], float]) -> Base:
         """Begin or restart a transaction on the speculative connection, and return its base.
 
         That state includes all applied entries and this node's pending COMMITs. The call may have to wait for the
@@ -126,7 +126,7 @@ class WriterArbiter:
             finally:
                 write_lock.timer.end_work(replayed=0.0)
 
-    def execute(self, write_lock: WriteLock, commands: Sequence[Command]) -> tuple[list[Ran], bool]:
+    def execute(self, write_lock: WriteLockRequest, commands: Sequence[Command]) -> tuple[list[Ran], bool]:
         """Run statements speculatively, and return the results and whether the transaction is still open.
 
         The results stop at a statement that ended the transaction. Raises Moved if the applier rolled the speculative
@@ -183,12 +183,12 @@ class WriterArbiter:
                 return running.stopped if running.ignores_interrupt() else None
         return None
 
-    def open_foreign_keys(self, write_lock: WriteLock) -> bool:
+    def open_foreign_keys(self, write_lock: WriteLockRequest) -> bool:
         """Return whether a deferred foreign key is violated, so that COMMIT would fail. Raises Moved or LeaseLost."""
         with self._mutex, _Working(self, write_lock):
             return bool(self._speculative.deferred_violations())
 
-    def leave(self, write_lock: WriteLock) -> None:
+    def leave(self, write_lock: WriteLockRequest) -> None:
         """Roll the holder's transaction back if it is open. Never raises. Call from the transaction's thread."""
         if self._write_lock is not write_lock:
             return  # only this thread can begin it there, and other threads may hold the mutex for long
@@ -197,7 +197,7 @@ class WriterArbiter:
                 self._speculative.undo()
                 self._write_lock = None
 
-    def seen(self, write_lock: WriteLock) -> SeenChanges | None:
+    def seen(self, write_lock: WriteLockRequest) -> SeenChanges | None:
         """Return a digest of the changes that the transaction has made, or None if none is available.
 
         The applier later uses the digest to check that applying the log entry makes the same changes. Raises Moved or
@@ -206,7 +206,7 @@ class WriterArbiter:
         with self._mutex, _Working(self, write_lock):
             return self._speculative.seen()
 
-    def commits(self, write_lock: WriteLock, request: Request) -> None:
+    def commits(self, write_lock: WriteLockRequest, request: Request) -> None:
         """Record that the transaction's COMMIT is about to be sent, so that the next transaction sees the changes.
 
         The changes normally stay on the speculative connection. If running them again would be too slow or unsafe,
@@ -223,7 +223,7 @@ class WriterArbiter:
             self._committing.append(Committing(request.id, request.payload, alone))
             self._write_lock = None
 
-    def commits_alone(self, write_lock: WriteLock, request: Request) -> None:
+    def commits_alone(self, write_lock: WriteLockRequest, request: Request) -> None:
         """Record that a COMMIT is about to be sent for a transaction that was already rolled back.
 
         The next transaction cannot see the changes there, and so waits until this COMMIT is applied. Raises
@@ -245,7 +245,7 @@ class WriterArbiter:
                 if any(committing.request == request for committing in self._committing):
                     self._committing = []
 
-    def interrupt(self, write_lock: WriteLock) -> None:
+    def interrupt(self, write_lock: WriteLockRequest) -> None:
         """Interrupt the running statement of a transaction that has lost the write lease. Never waits. Any thread."""
         if self._write_lock is write_lock and write_lock.timer.busy:
             self._speculative.interrupt()
@@ -332,7 +332,7 @@ class WriterArbiter:
             self._committing = kept
 
     @contextmanager
-    def _mutex_in_time(self, write_lock: WriteLock, left: Callable[[], float]) -> Iterator[None]:
+    def _mutex_in_time(self, write_lock: WriteLockRequest, left: Callable[[], float]) -> Iterator[None]:
         on_interruption(self._unlock)
         while not self._mutex.acquire(timeout=POLL_SECONDS):
             self._check_lease(write_lock)
@@ -349,7 +349,7 @@ class WriterArbiter:
 
     # Under the mutex --------------------------------------------------------------------------------------
 
-    def _stack_unless_interrupted(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack_unless_interrupted(self, write_lock: WriteLockRequest, pragmas: Mapping[str, int]) -> Base | None:
         # The interrupting thread is waiting for the mutex, gets the mutex next, and notifies _settled when done.
         try:
             return self._stack(write_lock, pragmas)
@@ -360,7 +360,7 @@ class WriterArbiter:
                 return None
             raise
 
-    def _stack(self, write_lock: WriteLock, pragmas: Mapping[str, int]) -> Base | None:
+    def _stack(self, write_lock: WriteLockRequest, pragmas: Mapping[str, int]) -> Base | None:
         """Begin a new transaction on top of the pending COMMITs, and return the transaction's base.
 
         The COMMITs are run again if the speculative connection was rolled back. Return None if the transaction must
@@ -408,18 +408,18 @@ class WriterArbiter:
             self._write_lock.moved = True
         self._speculative.rollback()
 
-    def _check_lease(self, write_lock: WriteLock) -> None:
+    def _check_lease(self, write_lock: WriteLockRequest) -> None:
         if write_lock.ended is not None:
             raise Ended(write_lock.ended)
         if write_lock.lost is not None:
             raise LeaseLost(write_lock.lost)
 
-    def _check(self, write_lock: WriteLock) -> None:
+    def _check(self, write_lock: WriteLockRequest) -> None:
         self._check_lease(write_lock)
         if write_lock.moved and self._write_lock is write_lock:
             raise Moved
 
-    def _check_place(self, write_lock: WriteLock) -> None:
+    def _check_place(self, write_lock: WriteLockRequest) -> None:
         if self._write_lock is not write_lock:
             write_lock.lost = write_lock.lost or "another transaction of this node took its place"
         self._check(write_lock)
@@ -442,7 +442,7 @@ class _Working:
 
     __slots__ = ("_arbiter", "_write_lock", "replayed")
 
-    def __init__(self, arbiter: WriterArbiter, write_lock: WriteLock) -> None:
+    def __init__(self, arbiter: WriterArbiter, write_lock: WriteLockRequest) -> None:
         self._arbiter = arbiter
         self._write_lock = write_lock
         self.replayed = 1.0

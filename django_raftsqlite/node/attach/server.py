@@ -20,7 +20,7 @@ from ...sqlite.entry import ItemKind, encode_outcome
 from ...sqlite.errors import StatementError
 from ...sqlite.replay.wellformed import check_item
 from ..api import Author, LockTimeouts, Moved
-from ..cluster.lease import WriteLock
+from ..cluster.lease import WriteLockRequest
 from ..requests import Request
 from ..status_types import NodeStatus
 from . import wire
@@ -251,7 +251,7 @@ class _Connection:
         pragmas, reason, nowait, timeouts, author = arguments
         self._rollback()
         # The client sends nothing while a statement runs, so a readable socket means that the client has gone.
-        write_lock = WriteLock(
+        write_lock = WriteLockRequest(
             f"process {self.pid}",
             reason,
             nowait=nowait,

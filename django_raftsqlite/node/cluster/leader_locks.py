@@ -59,7 +59,8 @@ class LeaderLocks:
         self._unreported, self._informed, self._lineage = set(), frozenset(), self._host.lineage
         if term and self._host.protocol_used >= LOCK_MANAGER_SINCE:
             hinted_in, hints = self._hint_file.load()
-            self.manager.assume(hinted_in, [hint for hint in hints if hint[0].lineage == self._lineage])
+            hints = [hint for hint in hints if hint[0].lineage == self._lineage]
+            self.manager.recovery.assume(hinted_in, hints, self.manager.now)
         self._ticked = monotonic()
 
     # ---- messages

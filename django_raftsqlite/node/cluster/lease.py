@@ -43,7 +43,7 @@ class Behind(Exception):
     """Raised when a transaction gets the write lock, but times out waiting for this node to catch up on the log."""
 
 
-class WriteLock(Latch[int | WriteLockDenied]):
+class WriteLockRequest(Latch[int | WriteLockDenied]):
     """A transaction's request for the write lock, and the transaction's state while it holds that lock.
 
     A waiting thread receives the log index that must be applied first, or a :class:`WriteLockDenied`. Points in time
@@ -165,8 +165,8 @@ class LeaseQueue:
         self._lease_timeout = inf if lease_timeout is None else lease_timeout
         self._closes = inf  # when the write lock must be free, once the host is about to exit
         self._mutex = threading.Lock()
-        self._waiting: deque[WriteLock] = deque()
-        self._holder: WriteLock | None = None
+        self._waiting: deque[WriteLockRequest] = deque()
+        self._holder: WriteLockRequest | None = None
         self._autocommit_is_due = False
         self._claim: bytes | None = None
         self._index: int | None = None  # set exactly while the lease is held
@@ -195,7 +195,7 @@ class LeaseQueue:
             return self._utilization.share()
 
     @property
-    def holder(self) -> WriteLock | None:
+    def holder(self) -> WriteLockRequest | None:
         """The request that now holds the write lock, or None. Any thread may read this."""
         return self._holder
 
@@ -214,7 +214,7 @@ class LeaseQueue:
 
     # The transactions -------------------------------------------------------------------------------------
 
-    def take(self, write_lock: WriteLock) -> None:
+    def take(self, write_lock: WriteLockRequest) -> None:
         """Queue a transaction. The caller then waits on ``write_lock`` until it is granted or denied.
 
         Raises LeaseTimeout if the transaction would have to wait but asked not to (NOWAIT).
@@ -226,12 +226,12 @@ class LeaseQueue:
             insort(self._waiting, write_lock, key=attrgetter("place"))
             self._next()
 
-    def _remove(self, write_lock: WriteLock) -> bool:
+    def _remove(self, write_lock: WriteLockRequest) -> bool:
         if is_queued := write_lock in self._waiting:
             self._waiting.remove(write_lock)
         return is_queued
 
-    def begin(self, write_lock: WriteLock, index: int) -> bool:
+    def begin(self, write_lock: WriteLockRequest, index: int) -> bool:
         """Return whether a granted transaction may begin, now that this node has applied the log up to ``index``.
 
         If the term or the grant has changed meanwhile, the request goes back to the front of the queue, and the
@@ -250,7 +250,7 @@ class LeaseQueue:
             self._next()
             return False
 
-    def finish(self, write_lock: WriteLock) -> None:
+    def finish(self, write_lock: WriteLockRequest) -> None:
         """Release the write lock once the holder has sent its COMMIT or rolled back. A second call is harmless."""
         with self._mutex:
             if self._holder is write_lock:
@@ -264,7 +264,7 @@ class LeaseQueue:
         """Whether the leader has reported that other requests are waiting for this node's lease. Any thread."""
         return self._ends is not None
 
-    def defer(self, write_lock: WriteLock) -> None:
+    def defer(self, write_lock: WriteLockRequest) -> None:
         """Put a granted request back at the front of the queue, because this node is still applying earlier entries.
 
         Meanwhile the leader may grant the lease to nodes that queued later, and grants the lease to this node again
@@ -282,7 +282,7 @@ class LeaseQueue:
                 self._index = self._ends = None
             self._next()
 
-    def leave(self, write_lock: WriteLock) -> str | None:
+    def leave(self, write_lock: WriteLockRequest) -> str | None:
         """Remove a request from the queue. Return a description of the lease's holder, if known."""
         with self._mutex:
             if self._holder is write_lock:
@@ -293,14 +293,14 @@ class LeaseQueue:
             self._next()
         return self._elsewhere if holder is None else str(holder)
 
-    def stolen(self, write_lock: WriteLock) -> None:
+    def stolen(self, write_lock: WriteLockRequest) -> None:
         """Drop the lease, because the leader refused this transaction's COMMIT and reported another holder."""
         with self._mutex:
             if self._claim == write_lock.claim:
                 self._drop()
             self._next()
 
-    def end(self, write_lock: WriteLock, why: str) -> bool:
+    def end(self, write_lock: WriteLockRequest, why: str) -> bool:
         """End a transaction permanently, in any state. Return False if the COMMIT is already being sent."""
         with self._mutex:
             if write_lock.committing:
@@ -316,7 +316,7 @@ class LeaseQueue:
             return True
 
     @contextmanager
-    def committing(self, write_lock: WriteLock) -> Iterator[None]:
+    def committing(self, write_lock: WriteLockRequest) -> Iterator[None]:
         """Mark the transaction as committing while the block sends the COMMIT, so that :meth:`end` cannot end it.
 
         The mark stays after the block, unless the block raises. Raises Ended if the transaction was already ended.
@@ -359,12 +359,12 @@ class LeaseQueue:
             self._closes = monotonic() + seconds
             self._wake_watcher()
 
-    def is_overdue(self, write_lock: WriteLock, now: float) -> bool:
+    def is_overdue(self, write_lock: WriteLockRequest, now: float) -> bool:
         """Return whether an idle holder's time is over, and its process has failed to yield."""
         limit = write_lock.timer.limit(self._lease_timeout, self._closes)
         return now >= (write_lock.timer.revokes_at(limit) if write_lock.author.watcher else limit)
 
-    def _blocking_holder(self) -> WriteLock | None:
+    def _blocking_holder(self) -> WriteLockRequest | None:
         """Return the holder if it keeps others waiting, and tell its timer."""
         write_lock = self._holder
         if write_lock is None:
@@ -510,7 +510,7 @@ class LeaseQueue:
             self._index = self._ends = None
             return True
 
-    def revoke(self, write_lock: WriteLock, why: str) -> None:
+    def revoke(self, write_lock: WriteLockRequest, why: str) -> None:
         """Revoke the write lock of a holder that blocks other work, and grant it to the next waiter. Loop thread."""
         with self._mutex:
             if self._holder is write_lock:
@@ -518,13 +518,13 @@ class LeaseQueue:
                 self._holder = None
                 self._next()
 
-    def _lose(self, write_lock: WriteLock, why: str) -> None:
+    def _lose(self, write_lock: WriteLockRequest, why: str) -> None:
         write_lock.lost = write_lock.lost or why
         self._host.interrupt(write_lock)
 
 
 def take_write_lock(
-    lease_queue: LeaseQueue, write_lock: WriteLock, applied: Applied, left: Callable[[], float]
+    lease_queue: LeaseQueue, write_lock: WriteLockRequest, applied: Applied, left: Callable[[], float]
 ) -> int | WriteLockDenied | None:
     """Queue for the write lock, and wait until it is granted and this node has applied the grant's index.
 

@@ -16,7 +16,7 @@ from ..messages.locks import ID_LENGTH, Wait
 from ..messages.members import EndAnswer, EndCommand
 from ..rows.lock_client import LockClient
 from ..threads import Latch
-from .lease import LeaseQueue, WriteLock
+from .lease import LeaseQueue, WriteLockRequest
 from .member_reports import MemberReports
 
 """The prefix of this module's message types."""
@@ -48,11 +48,11 @@ class Transactions:
         self.waits = waits
         self._lease_queue = lease_queue
         self._mutex = threading.Lock()
-        self._open: dict[str, WriteLock] = {}
+        self._open: dict[str, WriteLockRequest] = {}
         self._over: deque[tuple[str, str]] = deque(maxlen=REMEMBERED)
         self._ended: dict[str, str] = {}
 
-    def begin(self, write_lock: WriteLock) -> None:
+    def begin(self, write_lock: WriteLockRequest) -> None:
         """Register a transaction that requests the write lock, for the first time or again after yielding.
 
         Raises Ended if the transaction has been ended by force.
@@ -63,7 +63,7 @@ class Transactions:
                 raise Ended(why)
             self._open[write_lock.author.transaction] = write_lock
 
-    def over(self, write_lock: WriteLock, how: str) -> None:
+    def over(self, write_lock: WriteLockRequest, how: str) -> None:
         """Record that a write lock request is over. ``how`` is the outcome, in words. A second call is harmless."""
         name = write_lock.author.transaction
         with self._mutex:
@@ -71,7 +71,7 @@ class Transactions:
                 del self._open[name]
                 self._over.append((name, YIELDED if write_lock.timer.yields else how))
 
-    def open_write_locks(self) -> list[WriteLock]:
+    def open_write_locks(self) -> list[WriteLockRequest]:
         """Return the requests that await or hold the write lock, or whose COMMITs are under way."""
         with self._mutex:
             return list(self._open.values())

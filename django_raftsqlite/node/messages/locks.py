@@ -16,6 +16,10 @@ MAX_LOCKS = 2000
 """The most locks in one message. The lock manager runs on the thread that sends heartbeats."""
 ID_LENGTH = 8
 """The length of a transaction's id, with which the name of its owner begins."""
+JOB_WORK = 1000
+"""The work from which a transaction counts as a long job."""
+WORK_UNIT = 100
+"""The unit of an :class:`Owner`'s ``work``. It is coarse, so that small transactions rank alike in a deadlock."""
 EXPIRED = "its row locks expired while its process was stalled or cut off"
 
 
@@ -36,6 +40,10 @@ class Owner(NamedTuple):
     lineage: bytes = b""
     has_greenlets: bool = False
 
+    @property
+    def is_job(self) -> bool:
+        return self.work * WORK_UNIT >= JOB_WORK
+
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Owner:
         return cls._make(_typed(fields, [str, int, str, int, float, int, str, bytes, bool]))
@@ -46,7 +54,7 @@ class Action(IntEnum):
 
     WAIT = 0
     """Grant the locks in their order, then the ids. Rather than wait with an outdated row, list the granted ones."""
-    DRAIN = 1
+    WAIT_WITH_BACKOFF = 1
     """The same for a migration, which lets new transactions pass while old ones take long."""
     NOWAIT = 2
     """Grant all locks at once, or none."""

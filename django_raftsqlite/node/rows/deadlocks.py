@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from .lock_table import Holder
+from .lock_table import Holder, State
 
 
 def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Holder]]:
@@ -35,7 +35,7 @@ def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Ho
 
 
 def _thread(holder: Holder) -> object:
-    return holder if holder.is_hint else (holder.source, holder.owner.process, holder.owner.thread_id)
+    return holder if holder.state is State.HINTED else (holder.source, holder.owner.process, holder.owner.thread_id)
 
 
 def _rank(holder: Holder) -> tuple[int, int]:

@@ -13,9 +13,11 @@ from pathlib import Path
 
 from ...sqlite.entry import pack, unpack
 from ..messages.locks import Owner
-from .lock_manager import Hint
 
 FILE_NAME = "row-locks"
+
+Hint = tuple[Owner, str, dict[str, dict[int, int]], dict[str, int]]
+"""A holder's owner, node, locks and next ids."""
 
 
 def encode_hints(term: int, hints: list[Hint]) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import reduce
 from itertools import islice
 from math import inf
@@ -17,6 +18,17 @@ INDEXED_KEYS = 1000
 """The most keys of one holder in a table's index. The others are looked up in the holder, so a release is quick."""
 REMEMBERED_KEYS = 20_000
 """The most keys of a table whose last entries are known. Forgetting them raises the table's floor."""
+LONG_AGO = -inf
+"""When a holder began that got its locks elsewhere: from an earlier leader, or under the write lease."""
+
+
+class State(Enum):
+    """A holder's state. A new transaction is ACTIVE. One from an earlier term is REPORTING, and then ACTIVE."""
+
+    HINTED = auto()  # it stands in for a transaction that has not reported yet, and makes no requests
+    REPORTING = auto()  # only some of its locks are known, so it can neither get more nor commit
+    ACTIVE = auto()
+    REVOKED = auto()  # it has ended, but keeps its locks until its revocation is in the log
 
 
 @dataclass(slots=True, eq=False)
@@ -26,13 +38,12 @@ class Holder:
     owner: Owner
     source: str  # the address of its node
     renewed: float
+    state: State = State.ACTIVE
     began: float = inf  # when it got its first lock
     held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
     ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
-    grants: int = 0
+    grants: int = 0  # its share of the table's
     granted_at: int = 0
-    is_confirmed: bool = True  # false while only some of its locks are reported
-    is_hint: bool = False
     is_wanted: bool = False  # whether its locks have been in a request's way
     # Its latest request
     number: int = 0
@@ -64,8 +75,9 @@ class _Table:
     modes: dict[Holder, int] = field(default_factory=dict)  # the bits of all locks of each holder
     index: dict[int, tuple[Holder, ...]] = field(default_factory=dict)
     unindexed: dict[Holder, None] = field(default_factory=dict)
-    # The last entry by key, or 0 if the holder rolled back. That of the last reference to a row is under -key - 1.
-    entries: dict[int, int] = field(default_factory=dict)
+    # The last entry that wrote or referred to each key, or 0 if its only holders have rolled back
+    writes: dict[int, int] = field(default_factory=dict)
+    references: dict[int, int] = field(default_factory=dict)
     newest: int = 0
     has_forgotten: bool = False
 
@@ -74,7 +86,7 @@ class LockTable:
     """The held locks of one leader's term, which began at the log index ``first``. Owned by the loop thread.
 
     A lock's *floor* is the last log entry that may have written its row, or referred to it. Whoever gets the lock
-    must see that entry. ``grants`` counts the locks that were added.
+    must see that entry. ``grants`` counts the locks that were added, and never decreases.
     """
 
     def __init__(self, first: int) -> None:
@@ -117,6 +129,10 @@ class LockTable:
         self.grants += counted
         holder.grants += counted
 
+    def grants_to_others(self, holder: Holder | None) -> int:
+        """Return how many locks all others have got so far. While that stays the same, they get no new one."""
+        return self.grants - holder.grants if holder else self.grants
+
     def reduce(self, holder: Holder, lock: RowLock) -> None:
         """Leave a holder only this mode of a lock, which may be 0."""
         name, key, mode = lock
@@ -127,7 +143,7 @@ class LockTable:
         if not keys[key]:
             del keys[key]
             _unindex(table, holder, key)
-            self._note(table, key, 0)
+            self._note(table, table.writes, key, 0)
         if not keys:
             self._leave(holder, name)
         elif len(keys) < 100:
@@ -135,14 +151,15 @@ class LockTable:
 
     def release(self, holder: Holder, entry: int) -> None:
         """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
+        is_real = holder.state is not State.HINTED
         for name, keys in list(holder.held.items()):
             table = self._tables[name]
             for key, mode in islice(keys.items(), INDEXED_KEYS):
                 _unindex(table, holder, key)
-                if not holder.is_hint:
-                    self._note(table, key if mode & LOCKED else ~key, entry)
-            if holder in table.unindexed and not holder.is_hint:
-                self._note(table, WHOLE, entry)
+                if is_real:
+                    self._note(table, table.writes if mode & LOCKED else table.references, key, entry)
+            if holder in table.unindexed and is_real:
+                self._note(table, table.writes, WHOLE, entry)
                 table.has_forgotten = True
             self._leave(holder, name)
 
@@ -155,13 +172,14 @@ class LockTable:
 
     def note_entry(self, lock: RowLock, entry: int) -> None:
         """Record that a log entry has written a row or table, or referred to it, without holding its lock."""
-        self._note(self._table(lock.table), ~lock.key if lock.mode == SHARED else lock.key, entry)
+        table = self._table(lock.table)
+        self._note(table, table.references if lock.mode == SHARED else table.writes, lock.key, entry)
 
-    def _note(self, table: _Table, key: int, entry: int) -> None:
-        table.entries[key] = entry or table.entries.get(key, 0)
+    def _note(self, table: _Table, entries: dict[int, int], key: int, entry: int) -> None:
+        entries[key] = entry or entries.get(key, 0)
         table.newest = entry or table.newest
-        if len(table.entries) > REMEMBERED_KEYS:
-            table.entries, table.has_forgotten = {WHOLE: table.newest}, True
+        if len(table.writes) + len(table.references) > REMEMBERED_KEYS:
+            table.writes, table.references, table.has_forgotten = {WHOLE: table.newest}, {}, True
 
     def floor(self, lock: RowLock) -> int:
         """Return the floor of a lock."""
@@ -170,24 +188,20 @@ class LockTable:
             return floor
         if lock.key == WHOLE:
             return max(floor, table.newest)
-        entry = table.entries.get
-        floor = max(floor, entry(lock.key, 0), entry(WHOLE, 0))
-        return max(floor, entry(~lock.key, 0), entry(~WHOLE, 0)) if lock.mode & KEY else floor
+        writes, references = table.writes, table.references
+        floor = max(floor, writes.get(lock.key, 0), writes.get(WHOLE, 0))
+        return max(floor, references.get(lock.key, 0), references.get(WHOLE, 0)) if lock.mode & KEY else floor
 
     def last_write(self, lock: RowLock) -> int:
         """Return the last entry that is known to have had this very row."""
-        return self._table(lock.table).entries.get(lock.key, 0)
+        return self._table(lock.table).writes.get(lock.key, 0)
 
     def was_used(self, lock: RowLock, *, is_hinted: bool) -> bool:
         """Return whether anybody may have had a lock in this term. A hint has kept out those who take no locks."""
-        table = self._table(lock.table)
-        keys = [lock.key] if is_hinted else [lock.key, WHOLE]
-        if lock.key == WHOLE:
-            keys = [key for key in table.entries if key >= 0 or lock.mode & KEY]
-        elif lock.mode & KEY:
-            keys += [~key for key in keys]
-        has_entry = not table.entries.keys().isdisjoint(keys)
-        return has_entry or table.has_forgotten or (not is_hinted and bool(self._everything.entries))
+        table, keys = self._table(lock.table), [lock.key] if is_hinted else [lock.key, WHOLE]
+        entries = [table.writes, table.references] if lock.mode & KEY else [table.writes]
+        has_entry = any(entries) if lock.key == WHOLE else any(key in each for key in keys for each in entries)
+        return has_entry or table.has_forgotten or (not is_hinted and bool(self._everything.writes))
 
     def summary(self, holder: Holder) -> dict[str, dict[int, int]]:
         """Return a holder's locks, with a lock on the table in place of many keys."""

@@ -17,7 +17,7 @@ import pytest
 from django_raftsqlite.node.api import Moved
 from django_raftsqlite.node.apply.checkpoints import QUIET_SECONDS, WARN_AFTER_SECONDS, Checkpoints
 from django_raftsqlite.node.apply.speculation import WriterArbiter
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from django_raftsqlite.sqlite.determinism.connections import Snapshot, open_reader
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from tests.support.clocks import set_time
@@ -143,7 +143,7 @@ def test_a_transaction_that_changes_more_than_the_limit_comes_to_its_end(
     """To interrupt it again and again would never make the WAL smaller."""
     rig.write(4, tend=False)
     rig.arbiter._speculative._connection.pragma("cache_size", -2000)  # so that these few megabytes spill into the WAL
-    write_lock, left = WriteLock("somebody", "UPDATE t SET a = ?"), lambda: 1.0
+    write_lock, left = WriteLockRequest("somebody", "UPDATE t SET a = ?"), lambda: 1.0
     rewrite = [statement("UPDATE t SET a = randomblob(131072)")]
     rig.arbiter.enter(write_lock, {}, left)
     rig.arbiter.execute(write_lock, rewrite)

@@ -16,7 +16,7 @@ from django_raftsqlite.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.node.cluster.leader import Leader
 from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
-from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLock, WriteLockDenied
+from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockDenied, WriteLockRequest
 from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
 from django_raftsqlite.node.cluster.staleness import Staleness
@@ -70,7 +70,7 @@ class Port:
     def defer_lease(self, claim: bytes, index: int) -> None:
         self.cluster.calls.append(partial(self.cluster.cores[self.address].defer, claim, index))
 
-    def interrupt(self, write_lock: WriteLock) -> None:
+    def interrupt(self, write_lock: WriteLockRequest) -> None:
         pass
 
     def awaited_by(self, peer: str) -> None:
@@ -145,14 +145,14 @@ class Cluster:
             for a in MEMBERS
         }
 
-    def take(self, address: str, what: str, *, nowait: bool = False) -> WriteLock:
+    def take(self, address: str, what: str, *, nowait: bool = False) -> WriteLockRequest:
         """A transaction of a member queues for the write lock."""
-        write_lock = WriteLock(f"node {address}", what, nowait=nowait)
+        write_lock = WriteLockRequest(f"node {address}", what, nowait=nowait)
         self.turns[address].take(write_lock)
         self.call()
         return write_lock
 
-    def take_granted(self, address: str, what: str) -> WriteLock:
+    def take_granted(self, address: str, what: str) -> WriteLockRequest:
         write_lock = self.take(address, what)
         self.deliver()
         assert isinstance(write_lock.wait(0), int)
@@ -458,7 +458,7 @@ def test_the_holder_says_at_once_who_is_at_work_only_where_somebody_would_not_wa
         assert ("node.refused" in said) == nowait
 
 
-def send_commit(cluster: Cluster, address: str, write_lock: WriteLock) -> None:
+def send_commit(cluster: Cluster, address: str, write_lock: WriteLockRequest) -> None:
     """The author's thread has sent a COMMIT and released the write lock; the loop has not come to it yet."""
     attempt = cluster.request(address, b"commit", lease=write_lock.claim)
     cluster.calls.append(lambda: cluster.submit(address, attempt))

@@ -15,8 +15,8 @@ from django_raftsqlite.node.cluster.lease import (
     UNUSABLE_LEASE_SECONDS,
     Behind,
     LeaseQueue,
-    WriteLock,
     WriteLockDenied,
+    WriteLockRequest,
     take_write_lock,
 )
 from django_raftsqlite.node.interfaces import Host
@@ -46,8 +46,8 @@ class Leader(Host):
         return self.turns.granted(self.asked[-1], index, self.term)
 
 
-def write_lock(name: str, *, nowait: bool = False) -> WriteLock:
-    return WriteLock("node a, process 1", name, nowait=nowait)
+def write_lock(name: str, *, nowait: bool = False) -> WriteLockRequest:
+    return WriteLockRequest("node a, process 1", name, nowait=nowait)
 
 
 @pytest.fixture
@@ -252,7 +252,7 @@ def test_when_the_node_has_failed_nobody_waits_on(leader: Leader) -> None:
     assert all(isinstance(answer, WriteLockDenied) and answer.reason == "failed" for answer in answers)
 
 
-def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[WriteLock, WriteLock]:
+def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[WriteLockRequest, WriteLockRequest]:
     """Of two turns, the first was granted from index 7 on, and has not begun."""
     first, second = write_lock("first"), write_lock("second")
     leader.turns.take(first)

@@ -12,7 +12,7 @@ import pytest
 
 from django_raftsqlite.node.api import LeaseLost, LockTimeouts, Moved
 from django_raftsqlite.node.apply.speculation import MAX_PENDING_COMMITS, WriterArbiter
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from django_raftsqlite.node.requests import Request
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
 from django_raftsqlite.sqlite.entry import (
@@ -41,16 +41,16 @@ class Arbiter:
         self.replica.done("INSERT INTO t VALUES (1)")
         self.arbiter = WriterArbiter(SpeculativeConnection(path, self.replica.registrars, durable=False))
 
-    def begin(self) -> tuple[WriteLock, Base]:
-        write_lock = WriteLock("node", "test")
+    def begin(self) -> tuple[WriteLockRequest, Base]:
+        write_lock = WriteLockRequest("node", "test")
         return write_lock, self.arbiter.enter(write_lock, {}, NOBODY_WAITS)
 
-    def run(self, write_lock: WriteLock, sql: str) -> Result:
+    def run(self, write_lock: WriteLockRequest, sql: str) -> Result:
         (ran,), _ = self.arbiter.execute(write_lock, [statement(sql)])
         assert isinstance(ran, Result)
         return ran
 
-    def commit(self, write_lock: WriteLock, base: Base, sql: str) -> Request:
+    def commit(self, write_lock: WriteLockRequest, base: Base, sql: str) -> Request:
         """Run a statement, and send it as this transaction's COMMIT."""
         sent = statement(sql)._replace(expect=result_digest(0, self.run(write_lock, sql)))
         self.replica.sequence += 1

@@ -6,7 +6,7 @@ import pytest
 
 from django_raftsqlite.node.api import UNLIMITED, LockTimeouts
 from django_raftsqlite.node.apply.overtime import Running
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from tests.support.clocks import set_time
 
 BLOCK, TRIED = LockTimeouts(5.0), LockTimeouts(5.0, 65.0, autocommit=True)
@@ -35,7 +35,7 @@ def test_a_statement_that_may_never_end_has_a_limit(
     set_time(Running, monotonic=lambda: 100.0)
     running = Running(sql, meant=False)
     set_time(Running, monotonic=lambda: 100.0 + seconds)
-    found = running.overtime(WriteLock("a", "b", timeouts=timeouts), wanted=wanted)
+    found = running.overtime(WriteLockRequest("a", "b", timeouts=timeouts), wanted=wanted)
     assert found is None if why is None else why in (found or "")
 
 
@@ -44,6 +44,6 @@ def test_a_table_may_be_rebuilt_for_as_long_as_it_takes_but_not_for_a_process_th
     set_time(Running, monotonic=lambda: 100.0)
     running = Running("INSERT INTO new SELECT * FROM old", meant=True)
     set_time(Running, monotonic=lambda: 1000.0)
-    assert running.overtime(WriteLock("a", "b", timeouts=BLOCK), wanted=True) is None
-    gone = WriteLock("a", "b", timeouts=BLOCK, gone=lambda: True)
+    assert running.overtime(WriteLockRequest("a", "b", timeouts=BLOCK), wanted=True) is None
+    gone = WriteLockRequest("a", "b", timeouts=BLOCK, gone=lambda: True)
     assert running.overtime(gone, wanted=False) == "the process that ran it has ended"

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from django_raftsqlite.node.api import Author, Ended, Moved
-from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLock
+from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockRequest
 from django_raftsqlite.node.cluster.transactions import COMMITTED, REMEMBERED, ROLLED_BACK, Transactions
 from django_raftsqlite.node.interfaces import Host
 from django_raftsqlite.node.rows.lock_client import LockClient
@@ -23,8 +23,8 @@ def transactions(turns: LeaseQueue) -> Transactions:
     return Transactions(turns, LockClient(Mock()), list)
 
 
-def session(name: str = "a") -> WriteLock:
-    return WriteLock("process 1", "UPDATE t SET a = 1", author=Author(name, 1, "main", 2.0))
+def session(name: str = "a") -> WriteLockRequest:
+    return WriteLockRequest("process 1", "UPDATE t SET a = 1", author=Author(name, 1, "main", 2.0))
 
 
 def test_one_that_is_ended_between_two_sessions_is_not_begun_again(transactions: Transactions) -> None:

@@ -13,7 +13,7 @@ from django_raftsqlite.dbapi.script import Step
 from django_raftsqlite.exceptions import NotSupportedError
 from django_raftsqlite.node.api import LockTimeouts
 from django_raftsqlite.node.apply.overtime import Running
-from django_raftsqlite.node.cluster.lease import WriteLock
+from django_raftsqlite.node.cluster.lease import WriteLockRequest
 from django_raftsqlite.sqlite.determinism.connections import open_reader
 from django_raftsqlite.sqlite.determinism.names import has_action
 from django_raftsqlite.sqlite.entry import NewIds, Result, Statement
@@ -86,7 +86,7 @@ def test_the_marker_of_a_locking_read_counts_only_as_a_comment(replica: Replica)
 
 @pytest.mark.parametrize(("value", "stopped"), [('"select"', False), ("'from'", False), ("(SELECT 1)", True)])
 def test_only_a_statement_that_may_be_endless_is_interrupted(value: str, stopped: bool) -> None:
-    write_lock = WriteLock("", "", timeouts=LockTimeouts(wanted=-1.0))
+    write_lock = WriteLockRequest("", "", timeouts=LockTimeouts(wanted=-1.0))
     assert bool(Running(f"UPDATE t SET a = {value}", meant=False).overtime(write_lock, wanted=True)) == stopped
 
 

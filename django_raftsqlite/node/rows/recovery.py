@@ -1,0 +1,53 @@
+"""How a new leader learns of an earlier leader's locks: from that leader's hints, and from the owners' reports."""
+
+from collections.abc import Iterable
+
+from ...sqlite.entry import RowLock
+from ...sqlite.lock_modes import KEY, LOCKED
+from ..messages.locks import LockCall
+from .hints import Hint
+from .ids import IdCounters
+from .lock_table import LONG_AGO, Holder, LockTable, State
+
+
+class Recovery:
+    """The hinted locks, and the judge of reports, for the leader of ``term``. Owned by the loop thread.
+
+    ``oldest_term`` is the term of the last write before this one. Locks from an earlier term may have been given to
+    others since.
+    """
+
+    def __init__(self, table: LockTable, counters: IdCounters, term: int, oldest_term: int) -> None:
+        self._table = table
+        self._counters = counters
+        self._terms = range(oldest_term, term)
+        self.hinted: dict[str, Holder] = {}
+
+    def assume(self, term: int, hints: Iterable[Hint], now: float) -> None:
+        """Keep others from the locks that the leader of ``term`` has hinted at. Call this before any request."""
+        for owner, source, held, ids in hints if term >= self._terms.start else ():
+            hint = self.hinted.setdefault(owner.name, Holder(owner, source, now, State.HINTED, LONG_AGO))
+            for table, next_id in ids.items():
+                self._counters.advance(hint, table, next_id)
+            for table, keys in held.items():
+                for key, mode in keys.items():
+                    self._table.add(hint, RowLock(table, key, mode))
+
+    def find_rivals(self, holder: Holder, report: LockCall) -> list[Holder] | None:
+        """Return those who must give reported locks up, or None if somebody may have had one since its grant."""
+        blockers = (each for lock in report.locks for each in self._table.blockers(lock, holder))
+        rivals = [each for each in blockers if each.state is not State.HINTED]
+        # A rival with an earlier grant has committed or lost the lock, and did not know when it reported.
+        has_lost = any(each.granted_at >= report.granted_at or each.number for each in rivals)
+        return None if has_lost or self._was_used(report) else rivals
+
+    def _was_used(self, report: LockCall) -> bool:
+        hint = self.hinted.get(report.owner.name)
+        return report.term not in self._terms or any(
+            self._table.was_used(lock, is_hinted=hint is not None and _covers(hint, lock)) for lock in report.locks
+        )
+
+
+def _covers(holder: Holder, lock: RowLock) -> bool:
+    mode = holder.mode_of(lock.table, lock.key)
+    return bool(mode) and not lock.mode & (LOCKED | KEY) & ~mode
