@@ -12,7 +12,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from .common.protocols import STATISTICS_SINCE
 from .gateway import gateway
 from .sqlite import service_tables
-from .sqlite.tables import PREFIX, read_protocol
+from .sqlite.tables import PREFIX
 from .sqlite.text import quoted
 
 __all__ = ["DRAINED", "FEWEST_ROWS", "SAFE_SINCE", "analyze"]
@@ -29,7 +29,7 @@ DRAINED = 10
 """A table that has shrunk by more than this factor, as a queue does at night, is not in its usual state."""
 
 SAFE_SINCE = STATISTICS_SINCE
-"""The protocol from which all members use new statistics at once. Before it, their plans could differ."""
+"""The protocol of the first release whose members all use new statistics at once."""
 
 
 def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
@@ -48,13 +48,9 @@ def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
     with connection.wrap_database_errors:
         node = gateway(alias)
         with node.reading() as reader:
-            protocol = read_protocol(reader)
             found = [_table(reader, name, _count(reader, name)) for name in _names(reader)]
     misleading = [table.name for table in found if table.is_misleading]
     tables = [table.name for table in found if (table.is_usual if misleading else table.is_outdated)]
-    if (tables or misleading) and protocol < SAFE_SINCE:
-        logger.warning("no table of %s is analyzed until all members run django-raftsqlite 0.2.0 or later", alias)
-        return []
     with connection.cursor() as cursor:
         if misleading:
             _remove_statistics(alias)

@@ -79,8 +79,6 @@ READ_LEASES_SINCE = 6
 
 # Version 7
 
-VISIBLE_INDEX_SINCE = 7
-"""A member may ask the others for the highest log index that they may have made visible."""
 INVERTED_INDEXES_SINCE = 7
 """A database may hold inverted indexes, whose tables and triggers take no part in row locks and access sets."""
 QUICK_REGEX_SINCE = 7

@@ -368,8 +368,7 @@ class Leader:
         write = QueuedItem(message["id"], item, message["solo"], peer, deadline, access)
         # A resent request may already be committed, so it is never refused.
         new = not message["again"] and write.request not in self.sequencer.known
-        parts_left = message.get("parts_left", 0)  # 0.4.0 does not send the key
-        if new and (why := self.disk_space_refusal(item, self.sequencer.known, parts_left)) is not None:
+        if new and (why := self.disk_space_refusal(item, self.sequencer.known, message["parts_left"])) is not None:
             self._refuse(Refusal(peer, write.request, "full", why))
             return
         is_direct = kind is ItemKind.TRANSACTION and message["lease"] is None

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from math import inf
 
 from ...common.clock import monotonic
-from ...common.protocols import LOCK_MANAGER_SINCE
 from ...common.timing import HINT_AGE_SECONDS, HINT_INTERVAL_SECONDS, MAX_STEP_SECONDS
 from ...raft.config import RaftView
 from ...sqlite.entry import Item, ItemKind
@@ -57,7 +56,7 @@ class LeaderLocks:
             return
         self.manager = LockManager(term, self._raft.view.last_index, term and self._raft.payload_term)
         self._unreported, self._informed, self._lineage = set(), frozenset(), self._host.lineage
-        if term and self._host.protocol_used >= LOCK_MANAGER_SINCE:
+        if term:
             hinted_in, hints = self._hint_file.load()
             hints = [hint for hint in hints if hint[0].lineage == self._lineage]
             self.manager.recovery.assume(hinted_in, hints, self.manager.now)
@@ -80,9 +79,9 @@ class LeaderLocks:
         self._hint_file.store(b"" + message["hint"])
 
     def on_owners(self, peer: str, message: Resent) -> None:
-        """Note which of a member's transactions may have locks. Releases before 0.9.0 name none."""
-        self._unreported |= (owners := set(message.get("owners", ())))
-        if message.get("knows_all"):
+        """Note which of a member's transactions may have locks."""
+        self._unreported |= (owners := set(message["owners"]))
+        if message["knows_all"]:
             self.manager.keep_only(peer, owners)
 
     @property
@@ -125,7 +124,7 @@ class LeaderLocks:
         self._send_hints()
 
     def _send_hints(self) -> None:
-        if not self.manager.term or self._host.protocol_used < LOCK_MANAGER_SINCE:
+        if not self.manager.term:
             return
         hint = encode_hints(self.manager.term, self.manager.hints(HINT_AGE_SECONDS, self._leaving))
         connected = self._raft.view.connected

@@ -102,8 +102,8 @@ class Submit(_InTerm):
 
 class Resent(_InTerm):
     type: Literal["node.told"]  # the sender has repeated all its requests to a new leader
-    owners: NotRequired[list[str]]
-    knows_all: NotRequired[bool]
+    owners: list[str]
+    knows_all: bool
 
 
 class Refused(TypedDict):

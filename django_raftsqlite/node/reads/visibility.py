@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from math import inf
 
 from ...common.clock import monotonic
-from ...common.protocols import VISIBLE_INDEX_SINCE
 from ...raft.driver import RaftDriver
 from ...raft.members import Members
 from ...sqlite.replay.machine import StateMachine
@@ -103,7 +102,7 @@ class Visibility(NodePart):
     def may_pass(self, index: float) -> bool:
         """Return whether all members can be asked, and none has reported that it applied the entry ``index``."""
         view, reports = self._host.view, self._member_reports.latest
-        return self._host.protocol_used >= VISIBLE_INDEX_SINCE and all(
+        return all(
             peer in view.connected and reports.get(peer, {}).get("applied", 0) < index
             for peer in view.members.by_address.keys() - {self._driver.config.address}
         )

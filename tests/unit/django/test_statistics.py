@@ -9,7 +9,6 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection, transaction
 
-from django_raftsqlite import statistics
 from django_raftsqlite.gateway import gateway
 from django_raftsqlite.management import planner
 from django_raftsqlite.statistics import analyze
@@ -109,13 +108,6 @@ def test_statistics_that_describe_a_drained_table_are_removed_and_those_of_other
         assert (analyze("default"), gateway("default").applied_index()) == ([], index)
     finally:
         sql("DROP TABLE large")
-
-
-def test_nothing_is_analyzed_while_a_member_runs_the_first_release(monkeypatch, caplog) -> None:
-    add_rows(1000)
-    monkeypatch.setattr(statistics, "read_protocol", lambda _reader: 2)
-    assert analyze("default") == []
-    assert "until all members run" in caplog.text
 
 
 def raft(*words: str) -> str:
