@@ -10,15 +10,11 @@ import time
 from ..common.clock import monotonic
 from ..exceptions import TransactionConflict
 from ..node.api import Author, Node
-from ..node.messages.locks import Owner
+from ..node.messages.locks import JOB_WORK, WORK_UNIT, Owner
 from ..node.start.greenlets import who_replaced_threads
 from ..sqlite.text import shortened
 from .waiting.warning import WARN_AFTER_SECONDS, caller, warn_if_others_waited
 
-WORK_UNIT = 100
-"""The work by which transactions must differ to be told apart in a deadlock. A row counts 1, and a statement 10."""
-JOB_WORK = 1000
-"""The work from which a transaction counts as large."""
 _STATEMENT_WORK = 10
 _STEP = 0x1E3779B97F4A7C15  # The step is odd, so all 2**63 seeds occur before one repeats.
 _LARGEST_SEED = 2**63 - 1

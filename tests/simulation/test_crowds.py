@@ -14,6 +14,7 @@ from django_raftsqlite.node.rows.lock_queues import BLOCKING_SECONDS
 from django_raftsqlite.sqlite.dry_run.views import VIEW_WAIT_SECONDS, View
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
+from . import checks
 from .scripted import scripted
 from .test_row_locks import CREATE, FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, keep_busy, results
 
@@ -36,7 +37,8 @@ def calls_for_each_writer(size, visitor, holder):
         results(cluster, *crowd(cluster, 3, alone(OTHER)))
         cluster.begin(cluster.second, holder(cluster))
         cluster.let_pass(0.05)
-        with cProfile.Profile(builtins=False) as profile:
+        # The simulation's own checks of the lock table call the package too.
+        with mock.patch.object(checks, "check_locks", id), cProfile.Profile(builtins=False) as profile:
             balances = [result[-1] for result in results(cluster, *crowd(cluster, size, visitor(cluster)))]
         assert sorted(balances) == list(range(102, 102 + size))
     return sum(each.callcount for each in profile.getstats() if "django_raftsqlite" in each.code.co_filename) / size

@@ -88,7 +88,7 @@ def test_the_simulation_notices_two_transactions_that_have_only_locked_one_row()
 )
 def test_the_simulation_notices_a_fault_of_the_lock_manager_at_once(owner, name, faulty, violation):
     with pytest.raises(Violation, match=violation), scripted() as cluster, mock.patch.object(owner, name, faulty):
-        results(cluster, *(hold(cluster, machine, LOCK_FIRST, 0.2) for machine in cluster.machines))
+        results(cluster, *(cluster.begin(machine, atomic(cluster, LOCK_FIRST, 0.2)) for machine in cluster.machines))
 
 
 def test_a_commit_that_is_resent_after_its_locks_were_freed_succeeds_once():

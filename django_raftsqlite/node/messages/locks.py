@@ -17,7 +17,7 @@ MAX_LOCKS = 2000
 ID_LENGTH = 8
 """The length of a transaction's id, with which the name of its owner begins."""
 JOB_WORK = 1000
-"""The work from which a transaction counts as a long job."""
+"""The work from which a transaction counts as large. A row counts 1, and a statement 10."""
 WORK_UNIT = 100
 """The unit of an :class:`Owner`'s ``work``. It is coarse, so that small transactions rank alike in a deadlock."""
 EXPIRED = "its row locks expired while its process was stalled or cut off"
