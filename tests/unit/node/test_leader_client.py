@@ -140,7 +140,7 @@ class Cluster:
                 deadline_clock=DeadlineClock(0.0),
                 health=self.health[a],
                 read_lease=ReadLeaseClient(self.ports[a], Mock(), Mock()),
-                hint_file=Mock(),
+                hint_file=Mock(data=b"", load=lambda: (0, [])),
             )
             for a in MEMBERS
         }
