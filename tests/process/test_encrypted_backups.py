@@ -93,9 +93,9 @@ def test_the_manuals_commands_work_with_a_key_a_watch_and_several_backups(tmp_pa
         )  # names count seconds
         running.raft(NIGHTLY)
         moment, index = running("archived()", "now(), node_status()['applied_index']")
-        here = dict.fromkeys(["2026-11-20T14:03:00Z", "2026-11-20 14:03 UTC", "10 min ago"], moment)
+        here = dict.fromkeys(["2026-11-20T14:03:00Z", "2026-11-20 14:03 UTC"], moment)
         here |= {"/srv/backups": str(srv), "/var/tmp": str(srv), "/var/tmp/mine.sqlite3": str(srv / "mine.sqlite3")}
-        here |= {"shop.Order": "store.Order", "4711": str(order), "4712": "", "81233": str(index)}
+        here |= {"shop.Order": "store.Order", "4711": str(order), "81233": str(index)}
 
         (script,) = (each for each in blocks("backup.md", "") if each.startswith("age "))
         (downloaded := tmp_path / "downloaded").mkdir()

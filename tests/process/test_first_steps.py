@@ -20,9 +20,10 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support.pages import blocks, commands, setups
+from tests.support.pages import commands, setups
 from tests.support.ports import free_ports, free_range
 from tests.support.printing import Printing
+from tests.support.projects import block
 
 from .cluster import ROOT, wait_until
 
@@ -92,7 +93,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for name, text in (("settings.py", settings), ("urls.py", URLS)):
         with (site / "site1" / name).open("a") as file:
             file.write(text)
-    (site / "gunicorn.conf.py").write_text(blocks("../benchmarks/README.md", "python")[0])
+    (site / "gunicorn.conf.py").write_text(block("processes.md", "post_fork"))
     run(site, *QUICKSTART["migrate"])
     run(site, *QUICKSTART["createsuperuser"], "--noinput", "--username", "admin", "--email", "admin@example.com")
     return site

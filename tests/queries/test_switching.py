@@ -103,10 +103,10 @@ def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Site, monkey
     site.restart(on=True)
     site.manage("raft", "restore", "backup.sqlite3", "--into", "before.sqlite3")
     names = {"DATABASES": {"default": {}}, "Invoice": site.receipts.model}
-    exec(block("../CHANGELOG.md", 'DATABASES["before"]'), names)
+    exec(block("changelog-old.md", 'DATABASES["before"]'), names)
     with closing(ConnectionHandler(names["DATABASES"])["before"]) as before:
         monkeypatch.setattr(connections._connections, "before", before, raising=False)
-        exec(block("../CHANGELOG.md", "amounts = ").replace('"tax"', '"amount"'), names)
+        exec(block("changelog-old.md", "amounts = ").replace('"tax"', '"amount"'), names)
     assert capsys.readouterr().out == "1 0.66 0.67\n"
 
 

@@ -334,7 +334,7 @@ def test_every_system_check_is_on_its_page_and_no_other() -> None:
 
 
 def test_the_table_of_pragmas_is_that_of_the_code() -> None:
-    section = (ROOT / "docs" / "sql.md").read_text().partition("## PRAGMAs")[2].partition("\n## ")[0]
+    section = (ROOT / "docs" / "compatibility.md").read_text().partition("## PRAGMAs")[2].partition("\n## ")[0]
     table = [set(re.findall(r"`(\w+)`", line)) for line in section.splitlines() if line.startswith("|")][2:]
     fixed = {name for name in pragmas.NODE_OWNED if pragmas.rule(name, "1") is pragmas.Rule.IF_SO_ALREADY}
     kinds = (pragmas.READS, pragmas.STATE, pragmas.REPLICATED, pragmas.HARMLESS, pragmas.IGNORED, fixed)

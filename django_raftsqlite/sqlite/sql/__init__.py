@@ -7,4 +7,5 @@
 - ``direct_writes`` decides which writes may enter the log without a dry run.
 - ``table_keys`` describes the keys of a table, and ``selects`` finds the tables of a SELECT ... FOR UPDATE.
 - ``expressions`` finds function calls that are too expensive for a direct write.
+- ``narrowing`` restricts a statement to the rows with given keys.
 """

@@ -1,4 +1,4 @@
-"""The middleware of docs/limitations.md adds up the times from first write to COMMIT, and no other time."""
+"""The middleware of docs/capacity.md adds up the times from first write to COMMIT, and no other time."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _default(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[None]:
 
 def test_only_the_time_from_first_write_to_commit_counts(capsys: pytest.CaptureFixture[str]) -> None:
     names: dict[str, Any] = {}
-    exec(block("limitations.md", "def time_writes"), names)
+    exec(block("capacity.md", "def time_writes"), names)
     milliseconds = [5000]
     names["perf_counter"] = lambda: sum(milliseconds) / 1000
     compute, execute = milliseconds.append, connection.cursor().execute

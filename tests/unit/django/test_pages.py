@@ -357,7 +357,7 @@ def test_the_page_of_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             for program, *words in commands("backup.md"):
                 if program != "manage.py":  # it opens an encrypted backup: see test_encrypted_backups.py
                     continue
-                if words[1] == "rows" or "production/" in words:  # these need a whole site: see test_site_backups.py
+                if "production/" in words:  # these need a whole site: see test_site_backups.py
                     continue
                 if "--into" in words:
                     here["2026-11-20 14:03 UTC"] = here["2026-11-20T14:03:00Z"]

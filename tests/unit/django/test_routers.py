@@ -1,4 +1,4 @@
-"""Several groups behind Django's database routers, as docs/limitations.md says."""
+"""Several groups behind Django's database routers, as docs/capacity.md says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs" / "limitations.md"
+PAGE = ROOT / "docs" / "capacity.md"
 
 SITE = """
 import threading
