@@ -69,8 +69,7 @@ def execute(
     succeeds or fails separately, and an error takes the place of its result. ``timeout`` (seconds) defaults to
     ``OPTIONS["timeout"]``.
 
-    Raises django.db's exceptions, and TransactionManagementError within ``atomic()``, since the call would wait for
-    the end of that block.
+    Raises django.db's exceptions, and TransactionManagementError within ``atomic()``.
 
     Any statement for ``cursor.execute()`` works, but only a plain INSERT, UPDATE or DELETE fits in one request. A
     batch with a subquery, or for a table with triggers, keeps its place but runs as an ordinary transaction. Without

@@ -131,8 +131,7 @@ def follow(
 ) -> Generator[Batch, None, None]:
     """Yield batches of the watched models' changes, in commit order, and each change at least once.
 
-    A batch has up to 1,000 ``changes``, each with a ``table``, a primary ``key``, and the ``operation`` "insert",
-    "update" or "delete". Its ``keys`` are those keys, each once. If its ``missed`` is true, reload everything.
+    A batch has up to 1,000 ``changes``, their distinct ``keys``, and ``missed``.
 
     ``name``
         One process of the cluster follows under this name, and the others wait. A batch is done when the loop asks

@@ -45,32 +45,16 @@ _current: ContextVar[_Frame | None] = ContextVar("django_raftsqlite.reads", defa
 
 
 class reads:
-    """Set the read level of a block or a function; as context manager or decorator, sync or async.
+    """Set the read level of a block or a function, sync or async. docs/reads.md lists the levels.
 
-    ``level`` is one of
+    ``"session"`` waits for the request's token, or for ``session``; without either, it is ``"local"``.
+    ``"bounded"`` takes ``max_staleness`` (seconds), and also waits for the request's token.
 
-    - ``"local"``: this node's state, whatever its lag; a process always sees its own writes;
-    - ``"session"``: at least as new as what the user of the request has written or seen, on whatever node
-      (:class:`~django_raftsqlite.middleware.SessionConsistencyMiddleware`), or as ``session``, a token of
-      :func:`~django_raftsqlite.session_token`, says; without either, as ``"local"``;
-    - ``"bounded"``: at most ``max_staleness`` seconds behind (default: ``OPTIONS["max_staleness"]``), and as
-      ``"session"`` within a request;
-    - ``"request"``: everything that was committed before the request, or the task of ``raft worker``, began;
-      elsewhere as ``"leader"``;
-    - ``"current"``: linearizable, and normally without any message, as long as the machines' clocks run at nearly
-      the same rate (read leases);
-    - ``"leader"``: linearizable under any clock (ReadIndex, Raft thesis 6.4).
+    ``using`` names one alias; None means all of them, or those that the token covers. The innermost block wins. A
+    transaction keeps the level it began with. Threads may share one instance.
 
-    ``reads(session=token)`` is short for ``reads("session", session=token)``. ``using`` names one alias; None means
-    all of them, or those that the token covers. The innermost block wins. The level belongs to the task or thread
-    that entered the block. It counts when a query *runs*: a QuerySet made inside the block and evaluated after it is
-    read at the level outside. A transaction keeps the level it began with.
-
-    If the node cannot catch up within ``OPTIONS["timeout"]``, the query raises Unavailable.
-
-    Raises ValueError for an unknown level, for arguments that do not fit together and for a token that this project
-    has not signed; and when the block starts, ConnectionDoesNotExist (django.utils.connection) for an alias that is
-    not in ``DATABASES``. One instance may be entered any number of times, also by several threads at once.
+    Raises ValueError for wrong arguments or a token that this project has not signed, and ConnectionDoesNotExist for
+    an unknown alias. A query raises Unavailable if the node cannot catch up within ``OPTIONS["timeout"]``.
     """
 
     @overload

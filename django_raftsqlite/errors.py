@@ -61,18 +61,11 @@ class TransactionConflict(OperationalError, exceptions.TransactionConflict):
 
 
 class CommitOutcomeUnknown(OperationalError, exceptions.CommitOutcomeUnknown):
-    """The deadline passed while a write was under way: it may or may not have been committed.
-
-    A read cannot tell, because the write may still be committed afterwards. Repeat it only if a unique key, chosen
-    before the first attempt, prevents a duplicate. Hooks of ``transaction.on_commit`` did not run.
-    """
+    """The deadline passed while a write was under way: it may have been committed, or may still be."""
 
 
 class WriteAborted(OperationalError, exceptions.WriteAborted):
-    """No member could apply the write, so the cluster aborted it. Nothing of it is kept; the message has the cause.
-
-    Do not retry it unchanged: each attempt holds up all other writes.
-    """
+    """No member could apply the write, so the cluster aborted it. Do not retry it unchanged."""
 
 
 class LockTimeout(OperationalError, exceptions.LockTimeout):

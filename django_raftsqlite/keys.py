@@ -112,8 +112,7 @@ class Namespace:
     """The keys of one namespace. Threads may share the object, and several objects may use one namespace.
 
     A value is None, text, bytes, a number, a boolean, or lists and dicts that JSON can hold. ``ttl`` (seconds or a
-    timedelta) is how long a key lives, by the cluster's clock. The methods raise DataError for a key or value that
-    is too long, and the usual errors of the database.
+    timedelta) is how long a key lives, by the cluster's clock. A key or value that is too long raises DataError.
 
     A value has at most 1 MiB, and a key 1,000 bytes. A namespace's name has at most 100 bytes, and no ``/``. Tuples
     come back as lists, and the keys of a dict as strings. Pickle is never used.

@@ -43,7 +43,6 @@ class Held:
     """A lock that this process holds, until its ``with`` block ends or the lock is lost. Any thread may use it.
 
     ``name`` is the lock's name. ``token`` is an integer that increases with each new holder of a lock in the cluster.
-    Send it to systems outside the database, so that they can reject a lower token than they have seen.
 
     Store tokens as 64-bit integers. After a restore, they continue from the leader's clock in microseconds. So they
     can repeat in two cases: in a new cluster whose clock is behind that of an earlier restore, and after ``raft
@@ -86,27 +85,16 @@ class Held:
 
 
 class lock:
-    """Hold a cluster-wide lock while a block or function runs. Waiters get it in order of arrival::
+    """Hold a cluster-wide lock while a block or function runs. Waiters get it in order of arrival.
 
-        with lock("invoices", lease=30, wait=10) as held, held.atomic():
-            ...
+    ``lease`` and ``wait`` are in seconds, and ``wait=0`` does not wait. If the block ends within a transaction, the
+    lock is held until that transaction ends.
 
-    ``lease`` (seconds)
-        It is renewed by a thread as long as the process lives. If the process dies, or is cut off from the cluster,
-        others can have it after about one and a half times as long.
-    ``wait`` (seconds)
-        How long to wait for the lock before LockTimeout is raised; 0 does not wait.
-
-    ``async with`` and decorated functions, also asynchronous ones, do the same. A lock is not reentrant: its holder
-    would wait for itself. If the block ends within a transaction, the lock is held until that transaction ends.
-
-    Raises ValueError for bad arguments, TransactionManagementError within a transaction that has written,
-    LockTimeout, Unavailable, and NotSupportedError until all members run a release that has locks.
+    Raises LockTimeout, Unavailable, and TransactionManagementError within a transaction that has written.
 
     - ``lease`` is between 2 seconds and a day. A name has up to 200 characters. A cluster has its own locks, with up
       to 10,000 holders and waiters.
     - Taking a lock is a write. So it waits for a transaction that holds the write lease, even with ``wait=0``.
-    - A transaction that has only read gets a warning, because its data may be older than the lock.
     - A transaction in which the block has ended can enter the same lock again.
     - The cluster's commits measure a lease, and each counts for at most a second. So a dead holder's lock does not
       expire while no node runs. If only cron jobs open the database, keep ``raft node`` running, or wait for two

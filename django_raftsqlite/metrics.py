@@ -115,7 +115,7 @@ def _info(seen: Sample) -> Values:
 FIGURES: tuple[Figure, ...] = (
     Figure(InfoMetricFamily, "node", "The node, and the process that hosts it and keeps its counters.", _info),
     # The node and its cluster
-    _gauge("leads", "1 while this node leads its cluster, otherwise 0.", lambda s: s["role"] == "leader"),
+    _gauge("leads", "1 while this node leads its cluster.", lambda s: s["role"] == "leader"),
     _gauge(
         "has_leader",
         "1 while this node reaches a leader (itself included), otherwise 0: then it cannot write.",
@@ -164,7 +164,7 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _member_gauge(
         "member_reachable",
-        "1 while this node is connected to the member (or is that member), otherwise 0.",
+        "1 while this node is connected to the member (or is that member).",
         lambda m: m["reachable"],
     ),
     _member_gauge(
@@ -174,13 +174,13 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _catch_up_gauge(
         "member_copy_bytes",
-        "Size of the copy of the database that the member is receiving; missing if there is none.",
+        "Size of the copy of the database that the member is receiving.",
         "size",
     ),
     _catch_up_gauge("member_copy_received_bytes", "How much of that copy the member has.", "bytes"),
     _catch_up_gauge(
         "member_catch_up_seconds",
-        "How long the member still needs for its copy, or for the log; missing if unknown.",
+        "How long the member still needs for its copy, or for the log.",
         "seconds",
     ),
     _member_gauge(
@@ -299,37 +299,37 @@ FIGURES: tuple[Figure, ...] = (
     ),
     _gauge(
         "last_backup_timestamp_seconds",
-        "Unix time of the last backup that the members know of; missing if they know of none.",
+        "Unix time of the last backup that the members know of.",
         lambda s: s["last_backup"]["time"] if s["last_backup"] else None,
     ),
     _gauge(
         "certificate_expiry_timestamp_seconds",
-        "Unix time at which the certificate that this node uses expires; missing without TLS.",
+        "Unix time at which the certificate that this node uses expires.",
         lambda s: certificate["expires"] if (certificate := s.get("certificate")) else None,
     ),
     _gauge(
         "drill_passed_timestamp_seconds",
-        "Unix time of the last `raft drill` that passed on this machine; missing if none did.",
+        "Unix time of the last `raft drill` that passed on this machine.",
         lambda s: last_drill(s["name"], passed=True),
     ),
     _gauge(
         "drill_failed_timestamp_seconds",
-        "Unix time of the last `raft drill` that failed on this machine; missing if none did.",
+        "Unix time of the last `raft drill` that failed on this machine.",
         lambda s: last_drill(s["name"], passed=False),
     ),
     _gauge(
         "archive_behind_entries",
-        "Committed log entries that are not archived yet; missing if unknown, or without an archive.",
+        "Committed log entries that are not archived yet.",
         lambda s: s["archive"]["behind"] if s["archive"] else None,
     ),
     _gauge(
         "archive_gap",
-        "1 if the archive lacks log entries, so that you need to take a backup; missing without an archive.",
+        "1 if the archive lacks log entries, so that you need to take a backup.",
         lambda s: None if s["archive"] is None else s["archive"]["gap"] is not None,
     ),
     _gauge(
         "archive_failing",
-        "1 while the log cannot be archived, for example because the storage fails; missing without an archive.",
+        "1 while the log cannot be archived, for example because the storage fails.",
         lambda s: None if s["archive"] is None else s["archive"]["problem"] is not None,
     ),
     # The change feed

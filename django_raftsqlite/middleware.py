@@ -42,23 +42,13 @@ got_request_exception.connect(_note_failure)
 
 
 class SessionConsistencyMiddleware:
-    """Users always see at least what they have written, and what they have read since, on whichever node they reach.
+    """Lets users see their own writes, and nothing older than they have read since, on every node.
 
-    A response to a request that wrote carries a signed token, in a cookie and in a header; so does one to a request
-    that came with a token and read something newer. A request that comes with a token, in the cookie or in the
-    header, reads nothing older on any database of this backend: its first read waits until this machine's node has
-    applied that much. A node that has already done so does not wait, nor does a request that reads nothing.
+    The response to a write carries a signed token, in a cookie and in a header. A request with a token reads nothing
+    older, on any database of this backend. That covers the view, a streamed body and the middleware below. If the
+    node cannot catch up within ``OPTIONS["timeout"]``, the query raises :class:`~django_raftsqlite.Unavailable`.
 
-    If that takes longer than ``OPTIONS["timeout"]``, the query raises :class:`~django_raftsqlite.Unavailable`. Unless
-    the view catches it, :meth:`unavailable` answers. It also answers if the cluster has no quorum, and if this node
-    has failed, is stuck or suspect, or was removed. It never answers a request that has, or may have, committed
-    something, since that request must not be repeated.
-
-    A token that was altered is ignored. So is one of another cluster, or of a state that a restore has removed, as
-    soon as the leader has confirmed that.
-
-    This covers reads of the view, of what it calls, of a streamed body and of the middleware below. Put it above
-    SessionMiddleware, so that every node knows a user who has just logged in.
+    A token is ignored if it was altered, or is of another cluster, or of a state that a restore has removed.
 
     Users who only read get no cookie, so their responses can still be cached. ``Vary`` names cookie and header if a
     token determined what was read, and if one is sent.
@@ -123,7 +113,7 @@ class SessionConsistencyMiddleware:
     def unavailable(self, request: HttpRequest, exception: Unavailable) -> HttpResponseBase:  # noqa: ARG002
         """Return the response to a request that committed nothing and may be repeated; subclasses may override it.
 
-        "503 Service Unavailable", which load balancers can be told to try again on another node.
+        The default has status 503.
         """
         response = HttpResponse(
             "This server is unavailable. Please try again in a moment.", status=503, content_type="text/plain"

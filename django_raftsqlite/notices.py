@@ -71,7 +71,7 @@ def notify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_ALIAS) 
     ``payload`` is anything that Django's JSON encoder takes. Raises ValueError for one above 64 KiB, and what any
     other write raises.
 
-    A notice is a row in the table ``raftsqlite_notices``, which is created on first use.
+    A notice is a row in the table ``raftsqlite_notices``.
     """
     text = json.dumps(payload, cls=DjangoJSONEncoder, ensure_ascii=False)
     if not 0 < len(channel) <= LONGEST_CHANNEL:
@@ -107,8 +107,7 @@ async def anotify(channel: str, payload: Any = None, *, using: str = DEFAULT_DB_
 class Notice(NamedTuple):
     """A received notice. To resume after it, pass its ``place`` to ``listen(..., after=place)``.
 
-    If ``missed`` is true, the notice has no payload, and earlier notices may be lost: the listener fell more than
-    10,000 behind, or the database was restored. Reload your state from the tables.
+    If ``missed`` is true, the notice has no payload, and earlier notices may be lost.
     """
 
     channel: str
@@ -119,8 +118,6 @@ class Notice(NamedTuple):
 
 def listen(*channels: str, after: str | None = None, using: str = DEFAULT_DB_ALIAS) -> Listener:
     """Return a listener for the notices on these channels, from now on or ``after`` an earlier notice's place.
-
-    Each listener gets each notice once, in the order in which they were committed.
 
     A process that listens has one extra thread. In asynchronous code, wait with ``await
     asyncio.wait_for(anext(listener), 10)``. No notice is lost if that wait times out or is cancelled.

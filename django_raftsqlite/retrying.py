@@ -79,21 +79,11 @@ class Attempt:
 class retry:
     """Run a block or function again from its start when it raises ``on``. The last attempt's error is raised.
 
-    Use it as a decorator of sync and async functions, or around a block (``async for`` in asynchronous code)::
+    It decorates sync and async functions, or surrounds a block with ``for`` or ``async for``. Between two attempts
+    it waits at random, for up to 10 ms, 20 ms, 40 ms and so on, at most a second. Threads may share one instance.
 
-        for attempt in retry(attempts=10):
-            with attempt, transaction.atomic():
-                ...
-
-    What is repeated must hold the whole transaction: within an outer ``atomic()`` of the database ``using``
-    (default: ``"default"``) or with autocommit off, TransactionManagementError is raised before anything runs; the
-    block in which a TestCase runs does not count. Never repeated, whatever ``on`` says: an attempt that has committed
-    something, and CommitOutcomeUnknown. Between two attempts it waits up to 10 ms, 20 ms, 40 ms, ... at most one
-    second, at random. Threads and tasks may share one instance.
-
-    Under read committed, a lost update raises nothing, so it is not repeated: use ``select_for_update()`` or ``F()``.
-
-    Raises ValueError for fewer than one attempt and for ``on=CommitOutcomeUnknown``, TypeError for wrong types.
+    It never repeats CommitOutcomeUnknown, or an attempt that has committed something. Within a transaction of the
+    database ``using``, other than a TestCase's, it raises TransactionManagementError.
 
     An object from a failed attempt may have an id that another row has taken since. The first statement that contains
     such an id raises an error. A loop of your own lacks this protection.

@@ -1,9 +1,8 @@
 """Signals of this backend.
 
-Each is sent with the class DatabaseWrapper as ``sender``, the alias as ``using``, and addresses ("host:port") for
-nodes and members. Unless stated otherwise, the process that hosts the node sends them one after the other, in a
-separate thread. So a receiver that is slow, hangs or raises (which is logged) delays only the signals after it,
-never a write or another node.
+Each has DatabaseWrapper as ``sender``, and the alias as ``using``. ``node`` is the reporting node's address. Unless
+stated otherwise, the node's host sends them in order, in a separate thread. So a slow receiver delays no write. What
+a receiver raises is logged.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ __all__ = [
 divergence_detected = Signal()
 """Sent when a node's content is found to differ from what the cluster decided.
 
-Arguments: ``node`` (the reporting node), ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
+Arguments: ``node``, ``member`` (the one that differs), ``suspect`` (bool: whether ``member``
 stops serving; otherwise there is no majority to decide between ``node`` and ``member``, and both continue),
 ``reason`` (str), ``index`` (the log index at which a comparison found it, or None). A receiver can neither read nor
 write a suspect node's database.
@@ -52,7 +51,7 @@ write a suspect node's database.
 leader_changed = Signal()
 """Sent by each node when it learns of a new leader, including the first one after its start.
 
-Arguments: ``node`` (the reporting node), ``leader``, ``previous`` (None for the first one), ``term`` (int).
+Arguments: ``node``, ``leader``, ``previous`` (None for the first one), ``term`` (int).
 """
 
 node_ready = Signal()
@@ -64,7 +63,7 @@ Arguments: ``node``, ``leader``, ``index`` (the log index up to which it had to 
 member_changed = Signal()
 """Sent by each node when it learns that a change of the cluster's members is committed.
 
-Arguments: ``node`` (the reporting node), ``member``, ``change`` ("added", "promoted" to a voter, "learner": a
+Arguments: ``node``, ``member``, ``change`` ("added", "promoted" to a voter, "learner": a
 voter no longer, "readmitted": a voter that lost its disk, as a newcomer; or "removed"), ``index`` (the log index of
 the change).
 """
@@ -116,9 +115,8 @@ class Sender:
 backup_finished = Signal()
 """Sent by the process of `manage.py raft backup` when a backup has succeeded or failed.
 
-``sender`` is the class DatabaseWrapper. Arguments: ``using`` (the alias), ``node`` (the address of the node),
-``place`` (str: where to), ``manifest`` (a :class:`~.backups.manifest.Manifest`, or None where it failed), ``seconds``
-(float), ``error`` (the exception, or None). What a receiver raises is logged, and changes nothing.
+Arguments: ``node``, ``place`` (str: where to), ``manifest`` (None after a failure), ``seconds``, ``error`` (the
+exception, or None).
 """
 
 

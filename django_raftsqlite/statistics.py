@@ -35,9 +35,7 @@ SAFE_SINCE = STATISTICS_SINCE
 def analyze(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
     """Run ANALYZE on each large table whose statistics are missing or out of date, and return these tables' names.
 
-    Statistics that describe a small table are removed. Rows are counted in this node's file, so nothing is written if
-    all statistics are current. Writers wait for one table at a time. Raises ValueError for an alias of another
-    backend, and Django's database errors.
+    Statistics that describe a small table are removed. Writers wait for one table at a time.
 
     Statistics are out of date if the table has a new index, or has halved or doubled in size. Tables under 1,000 rows
     are skipped. So are tables that have lost nine tenths of their rows, as a queue does at night. Statistics of a

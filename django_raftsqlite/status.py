@@ -111,8 +111,7 @@ class Demands:
     ``leader``
         It reaches a leader, so that it can write, and its current reads are not much slower than the other members'.
     ``max_lag``
-        It has applied all but this many of the committed log entries, and reaches a leader, without which it could
-        not know.
+        It reaches a leader, and has applied all but this many of the committed log entries.
     ``sync``
         It applies everything that is committed anywhere at this moment (a read barrier), within ``timeout`` seconds;
         None: within the alias's own ``timeout``.

@@ -32,11 +32,7 @@ def concurrent(using: _F) -> _F: ...
 @overload
 def concurrent(using: str | None = None, savepoint: bool = True, durable: bool = False) -> transaction.Atomic: ...
 def concurrent(using: Any = None, savepoint: bool = True, durable: bool = False) -> Any:
-    """Return a ``transaction.atomic()`` that lets other writers pass while it waits, as a block or a decorator::
-
-        with concurrent():
-            order = Order.objects.create(customer=customer)
-            charge(order.pk)
+    """Return a ``transaction.atomic()`` that lets other writers pass while it waits, as a block or a decorator.
 
     The transaction keeps the ids that ``create()`` and ``bulk_create()`` returned. A later statement, or the end of
     the block, raises TransactionConflict if something that the transaction has read was changed meanwhile.

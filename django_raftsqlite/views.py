@@ -35,10 +35,7 @@ def livez(_request: HttpRequest) -> HttpResponse:
 @require_safe
 @never_cache
 def readyz(request: HttpRequest) -> HttpResponse:
-    """Answer 200 when the nodes of all aliases (or ``?database=``) are ready, otherwise 503 and why, in a few words.
-
-    ``?leader``, ``?max_lag=ENTRIES`` and ``?sync`` (``?sync=SECONDS``): see :class:`~.status.Demands`.
-    """
+    """Answer 200 if the nodes meet the query's :class:`~.status.Demands`, otherwise 503 with the reason."""
     try:
         demands, asked = _demands(request), _aliases(request)
     except BadQuery as error:
@@ -54,7 +51,7 @@ def readyz(request: HttpRequest) -> HttpResponse:
 @needs_no_leader
 @guarded
 def status(request: HttpRequest) -> HttpResponse:
-    """Answer with each alias's status, as ``manage.py raft status --format json`` prints it.
+    """Answer with the status of each alias (or ``?database=``), as ``manage.py raft status --format json`` prints it.
 
     A node that does not answer has ``{"error": text}`` instead. If none answers, the status code is 503.
     """

@@ -22,7 +22,7 @@ HEAD = """# Python API
 
 <!-- Written by generate_api.py from the docstrings. -->
 
-All names are in the package `django_raftsqlite`. Each section links to the page with the examples.
+All names are in the package `django_raftsqlite`.
 """
 
 SECTIONS = [
@@ -108,7 +108,10 @@ def _describe(entry: str) -> Iterator[str]:
     if methods and isinstance(node, ast.ClassDef):
         documented = {each.name: each for each in node.body if isinstance(each, Function) and ast.get_docstring(each)}
         public = [method for method in documented if not method.startswith("_")]
-        for method in public if methods == "*" else methods.split(","):
+        twins = [method for method in public if ast.get_docstring(documented[method]) == f"See {method[1:]}()."]
+        if twins:
+            yield f"It also has the asynchronous {', '.join(f'`{method}`' for method in twins)}."
+        for method in [each for each in public if each not in twins] if methods == "*" else methods.split(","):
             yield f"**`{_signature(documented[method])}`**"
             yield markdown(ast.get_docstring(documented[method]) or "")
 

@@ -6,7 +6,7 @@ some verbs stand in the docstrings of their modules.
 
 from __future__ import annotations
 
-from argparse import SUPPRESS, Action, ArgumentParser, HelpFormatter, _SubParsersAction
+from argparse import SUPPRESS, Action, ArgumentParser, BooleanOptionalAction, HelpFormatter, _SubParsersAction
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -21,19 +21,20 @@ HEAD = """# Commands
 
 <!-- Written by generate_commands.py from the commands themselves. -->
 
-They need `"django_raftsqlite"` in `INSTALLED_APPS`. Each takes Django's own options, too: `--settings`,
-`--pythonpath`, `--traceback`, `--verbosity`, `--no-color` and `--force-color`; for `manage.py raft` the last four
-stand before the verb.
+They need `"django_raftsqlite"` in `INSTALLED_APPS`. Django's `--traceback`, `--verbosity`, `--no-color` and
+`--force-color` stand before the verb of `manage.py raft`.
 
 These options mean the same wherever a usage line shows them:
 
 - `--database ALIAS`: a key of `DATABASES`; default: default
 - `--format {table,json}`: the format of the output; default: table
-- `--timeout SECONDS`: how long to wait; the usage line shows the default
+- `--timeout SECONDS`: how long to wait for any one step; the usage line shows the default
+- `--no-input`: do not ask for confirmation
 """
 
-COMMON = {"database", "format", "timeout"}
+COMMON = {"database", "format", "timeout", "yes"}
 """The options that HEAD explains."""
+AS_IN_HEAD = ("how long any one step may take;", "do not ask for confirmation")
 DETAILED = {"copy", "files", "once", "only", "worker"}
 """The verbs whose module's docstring is written for users, from its second paragraph on."""
 
@@ -78,7 +79,7 @@ def _section(parsers: Mapping[str, ArgumentParser], without: set[str], first: Se
         usages.append(parser.usage or " ".join([f"manage.py {name}", *map(_usage, shown)]))
         for action in shown:
             told = HelpFormatter(parser.prog)._expand_help(action)
-            if action.dest not in COMMON or not told.startswith(("default: ", "how long to wait; ")):
+            if action.dest not in COMMON or not told.startswith(("default: ", "how long to wait; ", *AS_IN_HEAD)):
                 users.setdefault((_name(action), told), []).append(name.split()[-1])
     meanings = Counter(argument for argument, _ in users)
     lines = [
@@ -110,6 +111,8 @@ def _name(action: Action) -> str:
         value = f"{value} ..."
     if not action.option_strings:
         return str(value)
+    if isinstance(action, BooleanOptionalAction):
+        return "|".join(reversed(action.option_strings))
     return action.option_strings[-1] if action.nargs == 0 else f"{action.option_strings[-1]} {value}"
 
 

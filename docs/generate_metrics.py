@@ -15,18 +15,18 @@ HEAD = """# Metrics
 [Monitoring](metrics.md#metrics) says how to scrape these. Each metric has the label `alias`. A metric is missing
 if it does not apply, or if its value is not known.
 
-| metric | type | more labels | meaning |
-|---|---|---|---|
+| metric | type | meaning |
+|---|---|---|
 """
 
 
 def page() -> str:
     """Return the text of the page."""
-    rows = [f"| `{UP}` | gauge | | {UP_HELP} |\n"]
+    rows = [f"| `{UP}` | gauge | {UP_HELP} |\n"]
     for figure in FIGURES:
         kind = figure.kind.__name__.removesuffix("MetricFamily").lower()
-        labels = ", ".join(f"`{label}`" for label in figure.labels)
-        rows.append(f"| `{figure.exposed}` | {kind} | {labels} | {figure.help} |\n")
+        labels = "".join(f", by `{label}`" for label in figure.labels)
+        rows.append(f"| `{figure.exposed}` | {kind}{labels} | {figure.help} |\n")
     return HEAD + "".join(rows)
 
 

@@ -26,8 +26,7 @@ from .values import MISSING
 class GroupCache(StandardCache):
     """A replicated cache: reads are local, and a write returns when this machine has applied it.
 
-    ``LOCATION`` names the database, which should be its own cluster. Caches with the same ``LOCATION`` and
-    ``KEY_PREFIX`` share their entries. docs/cache.md describes the ``OPTIONS``.
+    Caches with the same ``LOCATION`` and ``KEY_PREFIX`` share their entries. docs/cache.md describes the settings.
 
     In a pattern, ``*`` is any text and ``?`` is one character. ``itersize`` tunes Redis, and has no effect here.
 
@@ -48,7 +47,7 @@ class GroupCache(StandardCache):
       its key instead of storing a value. So does a ``set`` in a transaction whose snapshot is older than the latest
       cache write.
     - A process waits once for a missing leader, and then drops writes at once. That wait is 0.2 s, or an election
-      timeout if machines went silent. The metric ``raftsqlite_dropped_writes_total`` counts dropped writes.
+      timeout if machines went silent.
     - After a dropped ``delete_pattern`` or ``clear``, or more than 10,000 dropped keys, the cache is emptied.
       Sessions and locks stay.
     - On a machine that has never caught up, ``get`` always misses, and reading a session raises an error.
@@ -64,9 +63,9 @@ class GroupCache(StandardCache):
     - Such a write stays behind a queued or dropped write of its key. If it needs an answer, it waits for
       ``lease_timeout``. It fails in a migration, in a test, and after ``select_for_update()`` or ``BEGIN IMMEDIATE``.
 
-    Timeouts use the cluster's clock. In tests they use ``time.time()``, so freezegun and time-machine work. If
-    several threads of a process miss in ``get_or_set``, only one calls the function. A value whose class no longer
-    exists is a miss, but ``delete_pattern`` counts it. Saving a deleted session raises UpdateError.
+    Timeouts use the cluster's clock, and in tests ``time.time()``. If several threads of a process miss in
+    ``get_or_set``, only one calls the function. A value whose class no longer exists is a miss, but
+    ``delete_pattern`` counts it. Saving a deleted session raises UpdateError.
 
     These differ from django-redis:
 

@@ -41,8 +41,7 @@ class Lock:
     """A lock that avoids duplicate work, as long as the work takes less than ``timeout`` seconds.
 
     As a context manager, sync or async, it waits for ``blocking_timeout`` seconds (None: forever), and then raises
-    OperationalError. The lock expires after ``timeout`` even if its holder is still working, so a dead machine cannot
-    keep it. A holder can still write after the expiry, so protect data with ``select_for_update()`` instead.
+    OperationalError.
 
     Threads and tasks may share the object, and each keeps the token that it acquired the lock with. A caller without
     a token acts for the latest holder, unless ``thread_local`` is True.

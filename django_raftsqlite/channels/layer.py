@@ -53,8 +53,7 @@ class _Process(NamedTuple):
 class GroupLayer(BaseChannelLayer):  # type: ignore[misc]
     """A channel layer whose messages are rows of a replicated table; see docs/channels.md.
 
-    Any thread and any event loop may use it. Whatever may block runs in the layer's own threads: writes in the
-    outbox's one thread, in the order of the calls, and everything else in a pool.
+    Any thread and any event loop may use it, and it blocks no event loop.
 
     - A consumer that joins or leaves a group writes nothing, because its process keeps the groups in memory. If
       another process makes that change, it is a row in order with the messages. That call waits for half a second at

@@ -53,8 +53,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         type=float,
         default=LEASE_SECONDS,
         metavar="SECONDS",
-        help="another machine takes over about one and a half leases after one is lost; the command is stopped "
-        f"if the cluster does not confirm the lock for more than half a lease; default: {LEASE_SECONDS:g}",
+        help=f"another machine takes over about 1.5 leases after one is lost; default: {LEASE_SECONDS:g}",
     )
 
 

@@ -33,7 +33,7 @@ needs them if another machine takes the name first."""
 class GroupStorage(Storage):
     """Keeps files in a replicated database of their own. docs/files.md explains the options.
 
-    Besides what any storage raises, the methods raise ``django.db.OperationalError`` if the cluster does not answer.
+    The methods raise ``django.db.OperationalError`` if the cluster does not answer.
 
     A name is case-sensitive, and has up to 1,024 bytes of UTF-8. Storages with the same database share their files. A
     machine that lacks a file catches up, and looks again. Within ``reads()``, it also sees the newest deletions and

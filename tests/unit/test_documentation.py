@@ -370,8 +370,9 @@ def is_quoted(message: str, lines: str) -> bool:
 
 @pytest.mark.slow
 def test_every_message_in_the_index_of_errors_is_in_the_source() -> None:
-    quoted = re.findall(r"^\| `([^`]+)` \|", (ROOT / "docs" / "errors.md").read_text(), re.MULTILINE)
-    assert len(quoted) > 40
+    page = (ROOT / "docs" / "errors.md").read_text()
+    quoted = re.findall(r"^\| `([^`]+)` \|", page, re.MULTILINE)
+    assert len(quoted) == len(re.findall(r"^\| (?!message )", page, re.MULTILINE)) > 0
     sources = (path.read_text() for path in (ROOT / "django_raftsqlite").rglob("*.py"))
     lines = "\n".join(text for source in sources for text in texts(source))
     assert [message for message in quoted if not is_quoted(message, lines)] == []

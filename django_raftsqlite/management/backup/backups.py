@@ -34,7 +34,7 @@ from ..context import Context
 
 
 def add_storage(parser: ArgumentParser) -> None:
-    parser.add_argument("--storage", metavar="ALIAS", help="one of STORAGES, such as S3 through django-storages")
+    parser.add_argument("--storage", metavar="ALIAS", help="a key of STORAGES")
 
 
 def add_replacing(parser: ArgumentParser) -> None:

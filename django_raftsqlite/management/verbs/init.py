@@ -47,7 +47,7 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--encrypt",
         action=BooleanOptionalAction,
-        help="make a key that encrypts the backups; default: as before, and for a new archive if pyrage is installed",
+        help="whether to encrypt the backups; default: as before, or for a new archive, whether pyrage is installed",
     )
     parser.add_argument(
         "--name", help="the name of the service, its user and its directories; default: the project's name"

@@ -1,12 +1,9 @@
 """``manage.py raft worker`` runs the tasks of django-tasks-db.
 
-- A worker refuses a queue that is not in the backend's ``QUEUES``.
-- Each worker holds a lock, which tells the others that it is alive. An idle worker only reads the local file, and
-  renews that lock three times per lease.
+- Each worker holds a lock, which shows that it is alive. It renews that lock three times per lease.
 - A child process renews the lock while a task keeps Python's GIL. That works only if another process hosts the node,
   such as ``raft serve`` or ``raft node``.
-- After SIGTERM, SIGINT or SIGQUIT, the worker finishes its task. A second signal raises SystemExit in the task, and a
-  third kills the worker. Processes that a task forks handle signals as usual.
+- A second SIGTERM, SIGINT or SIGQUIT raises SystemExit in the task, and a third kills the worker.
 - A task also fails if it leaves a transaction open, or returns something that cannot be stored.
 - A task whose arguments do not fit its function waits, like one that cannot be imported.
 - If a worker was cut off and its task taken over, its success is stored unless another worker has finished first. Its
