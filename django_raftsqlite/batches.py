@@ -112,10 +112,9 @@ def send(
 ) -> None:
     """Queue statements, and do not wait for them. Within ``atomic()`` they are sent after its COMMIT, or never.
 
-    A caller that is faster than the cluster waits for room in the queue. Statements are dropped and counted if the
-    queue is full and has stood still for half a second, or if the cluster cannot take them within ``timeout``
-    seconds (default: ``OPTIONS["timeout"]``). ``failed`` is called with each error, also for dropped statements, and
-    must not wait for another batch. Without ``failed``, errors go to the log.
+    A caller that is faster than the cluster waits for room in the queue. Statements are dropped if that stands
+    still for half a second, or after ``timeout`` seconds (default: ``OPTIONS["timeout"]``). ``failed`` is called
+    with each error in place of the log, and must not wait for another batch.
 
     Raises ProgrammingError for a statement that is not allowed in a batch, but never an error from the cluster.
     """

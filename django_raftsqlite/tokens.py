@@ -27,8 +27,7 @@ def session_token(using: str = DEFAULT_DB_ALIAS) -> str:
     and is safe in cookies, headers and URLs. It is signed with ``SECRET_KEY`` but not secret: it contains the alias
     and the number of committed transactions.
 
-    Raises ValueError for an alias of another backend, ImproperlyConfigured, or django.db.OperationalError if there is
-    no node.
+    Raises ValueError for an alias of another backend.
     """
     with connections[using].wrap_database_errors:
         return encode({using: committed(node_of(using).config)})

@@ -54,7 +54,7 @@ SECTIONS = [
     ),
     (
         "Cache",
-        "See [cache](cache.md). These methods come in addition to those of every Django cache.",
+        "See [cache](cache.md). Django's own methods are not listed.",
         "cache.GroupCache():* cache.lock.Lock():*",
     ),
     (

@@ -79,7 +79,7 @@ class Lock:
         blocking_timeout: float | None = None,
         token: str | bytes | None = None,
     ) -> bool:
-        """Take the lock, and return False if it was not free in time. The arguments override the lock's own."""
+        """Take the lock, and return False if it was not free in time."""
         mine = _number(token)
         for pause in self._pauses(sleep, blocking, blocking_timeout):
             if pause:

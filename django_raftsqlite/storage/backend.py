@@ -31,7 +31,7 @@ needs them if another machine takes the name first."""
 
 @deconstructible(path="django_raftsqlite.storage.GroupStorage")
 class GroupStorage(Storage):
-    """Keeps files in a replicated database of their own. docs/files.md explains the options.
+    """Keeps files in a replicated database of their own; see docs/files.md.
 
     The methods raise ``django.db.OperationalError`` if the cluster does not answer.
 

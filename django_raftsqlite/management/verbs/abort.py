@@ -35,7 +35,7 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--lose-later-writes",
         action="store_true",
-        help="continue even though later writes were based on the request, and are lost with it",
+        help="also lose the later writes that depend on the request",
     )
     add_timeout(parser, 30.0)
     add_database(parser)

@@ -33,7 +33,7 @@ def add(verbs: Verbs) -> None:
     parser.add_argument(
         "--lose-later-writes",
         action="store_true",
-        help="with --fail-request, continue even though later writes were based on the request, and are lost with it",
+        help="with --fail-request, also lose the later writes that depend on it",
     )
     parser.add_argument(
         "--alone",
