@@ -104,8 +104,8 @@ coverage: $(INSTALLED) $(WITH)coverage  ## The lines and branches that no test r
 
 ##@ Random runs
 
-simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2 SHOP=1 LEASES=1 LOCKS=1; SEED=17 TRACE=1 for one of them.
-	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(LOCKS),--lock-manager) $(if $(LEASES),--leases) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
+simulate: $(WITH)test-quick  ## The deterministic simulation: SEEDS=5000 START=0 JOBS=2 SHOP=1 LEASES=1 LOCKS=1 SQLITES=1; SEED=17 TRACE=1 for one of them.
+	$(BIN)/python -m tests.simulation $(if $(SHOP),--shop) $(if $(LOCKS),--lock-manager) $(if $(SQLITES),--sqlite-versions) $(if $(LEASES),--leases) $(if $(SEED),--seed $(SEED) $(if $(TRACE),--trace),\
 	  --seeds $(or $(SEEDS),1000) --start $(or $(START),0) --jobs $(or $(JOBS),2))
 
 histories: $(WITH)test-quick  ## The simulation with random priorities, and with random mistakes of operators: SEEDS=200 START=0.
@@ -236,6 +236,9 @@ bench-distance: $(INSTALLED)  ## Latency of writes with a round trip of 80 ms to
 
 bench-failover: $(INSTALLED)  ## The pause of writes after the leader is killed, and after it goes silent: SETUP=sqlite.
 	$(BIN)/python -m benchmarks.failover $(if $(SETUP),--setup $(SETUP))
+
+bench-sqlite-move: $(INSTALLED)  ## The rate of orders while one member has another SQLite, beside the usual rate.
+	$(BIN)/python -m benchmarks.sqlite_move
 
 bench-round-trips: $(INSTALLED)  ## The network round trips of each kind of write, on the leader and on a follower: SETUP=sqlite.
 	$(BIN)/python -m benchmarks.round_trips $(if $(SETUP),--setup $(SETUP))

@@ -34,7 +34,9 @@ __all__ = [
     "why_not_ready",
 ]
 
-Obstacle = Literal["failed", "suspect", "stuck", "no leader", "catching up", "lagging", "joining", "slow reads"]
+Obstacle = Literal[
+    "failed", "suspect", "stuck", "no leader", "catching up", "lagging", "joining", "slow reads", "other results"
+]
 """A reason why a node may not count as ready."""
 SAMPLE_TIMEOUT_SECONDS = 1.0
 
@@ -168,6 +170,7 @@ def obstacles(status: NodeStatus, demands: Demands) -> list[Obstacle]:
         "failed": status["role"] == "failed",
         "suspect": status.get("suspect") is not None,
         "stuck": status.get("stuck") is not None and not still_reads,
+        "other results": "sqlite_move" in status and status["sqlite_move"]["keeps_differing"],
         "no leader": needs_leader and not has_leader(status),
         "catching up": not status.get("ready"),
         "lagging": demands.max_lag is not None and committed - status["applied_index"] > demands.max_lag,

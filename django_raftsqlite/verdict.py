@@ -13,7 +13,7 @@ from .common.encryption import FIND_KEY
 from .common.wording import catching_up, left_archive, seconds, size
 from .configuration.following import followed_by, port_offset, shifted
 from .configuration.purposes import only_caches
-from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus
+from .node.status_types import ArchiveStatus, BackupStatus, MemberStatus, NodeStatus, SqliteMoveStatus
 from .node.telemetry.releases import is_outdated
 from .status import has_begun, has_leader, votes
 
@@ -153,6 +153,8 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
     yield from _of_members(status)
     if upgrade := _unfinished_upgrade(status):
         yield Finding(f"An upgrade of django-raftsqlite is unfinished: {upgrade}")
+    if move := status.get("sqlite_move"):
+        yield from _of_sqlite_move(move)
     if (snapshots := status.get("snapshots")) and snapshots.get("problem"):
         yield Finding(str(snapshots["problem"]))
     if certificate := status.get("certificate"):
@@ -179,6 +181,14 @@ def findings_of(status: NodeStatus, now: float, *, needs_backup: bool = True) ->
         yield Finding(f"A write failed {seconds(now - aborted['time'])} ago: {aborted['text']}")
     if needs_backup:
         yield from _of_backup(status.get("last_backup"), now)
+
+
+def _of_sqlite_move(move: SqliteMoveStatus) -> Iterator[Finding]:
+    if len({*move["builds"].values()}) > 1:
+        named = ", ".join(f"{address} has {build}" for address, build in move["builds"].items())
+        yield Finding(f"A move to another SQLite is unfinished: {named}. Install the same apsw on all machines.")
+    for address, difference in move["differences"].items():
+        yield Finding(f"The SQLite of {address} has differed: {difference}.")
 
 
 def _of_certificate(problem: str | None, expires: float | None, now: float) -> Iterator[Finding]:
@@ -282,9 +292,6 @@ def _of_members(status: NodeStatus) -> Iterator[Finding]:
         yield Finding("This node is waiting to be admitted to its cluster.")
     if status.get("problem"):
         yield Finding(str(status["problem"]))
-    versions = {version for member in members if (version := member.get("sqlite"))}
-    if len(versions) > 1:
-        yield Finding(f"The members run different versions of SQLite: {', '.join(sorted(versions))}.")
     full = [each["address"] for each in voters if (each.get("space") or {}).get("room", FULL_BYTES) < FULL_BYTES]
     if full and 2 * sum(each["address"] in {*full, *away} for each in voters) >= len(voters):
         yield Finding(

@@ -17,6 +17,7 @@ from ..sqlite.errors import NodeFault
 from ..sqlite.file.copying import need_space
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.machine import StateMachine
+from ..sqlite.tables import State
 from .archived_log import End, Log, UnreachableTarget
 from .keeping import DamagedBackup, fetch
 from .manifest import Manifest
@@ -300,15 +301,16 @@ class _DigestCheck:
         self._base = base
         self._last_equal: int | None = None
         self._first_different: int | None = None
+        self._advice = ""
 
-    def compare(self, index: int, digest: bytes, recorded: str) -> None:
+    def compare(self, state: State, recorded: str) -> None:
         """Compare the digest after an entry with the beginning of the cluster's, if that is recorded."""
         if not recorded:
             return
-        if digest.hex().startswith(recorded):
-            self._last_equal, self._first_different = index, None
+        if state.digest.hex().startswith(recorded):
+            self._last_equal, self._first_different = state.applied_index, None
         elif self._first_different is None:
-            self._first_different = index
+            self._first_different, self._advice = state.applied_index, _other_sqlite(self._base, state)
 
     def conclude(self, warn: Callable[[str], object] | None) -> None:
         """Raise UnreachableTarget if the replay ends in another state than the cluster's, or only ``warn``."""
@@ -317,7 +319,7 @@ class _DigestCheck:
         problem = (
             f"replaying the archive on {self._base.file} gives a state that the cluster did not have: the digest "
             f"differs from log index {self._first_different} on. Use the functions, the time zone and the version of "
-            "SQLite that the cluster used"
+            f"SQLite that the cluster used{self._advice}"
         )
         if self._last_equal is None:
             problem += ". If the backup holds a write that `raft abort` dropped later, name an earlier backup"
@@ -326,6 +328,14 @@ class _DigestCheck:
         if warn is None:
             raise UnreachableTarget(f"{problem}. `raft restore --into FILE` writes the state anyway")
         warn(problem)
+
+
+def _other_sqlite(base: Manifest, state: State) -> str:
+    """Return how to install the SQLite that the cluster used in this state, or nothing if that is installed."""
+    version = state.reference.build.partition(" ")[0] or base.sqlite
+    if version == apsw.sqlite_lib_version():
+        return ""
+    return f". That was SQLite {version}: run `pip install 'apsw=={version}.*'`, restore, and upgrade afterwards"
 
 
 def _apply(
@@ -352,7 +362,7 @@ def _apply(
             if payload:
                 machine.apply(index_, term, payload, aborts=aborts.get(index_))
                 observe(machine.file.connection)
-                check.compare(index_, machine.digest, recorded)
+                check.compare(machine.state, recorded)
                 clock = decode_entry(payload).clock or clock
             index = index_
             if index == end:
@@ -362,6 +372,7 @@ def _apply(
         check.conclude(warn)
         return Reached(base, index, time_of(clock) if clock else None, end is not None, machine.digest.hex())
     except NodeFault as error:
-        raise UnreachableTarget(f"the log entry after {machine.applied_index} cannot be applied: {error}") from error
+        problem = f"the log entry after {machine.applied_index} cannot be applied: {error}"
+        raise UnreachableTarget(problem + _other_sqlite(base, machine.state)) from error
     finally:
         machine.close()

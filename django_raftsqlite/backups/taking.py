@@ -36,9 +36,10 @@ from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.determinism.functions import register
 from ..sqlite.file.copying import BYTES_AT_ONCE, SPARE_BYTES, NoSpace, copy_database, need_space
 from ..sqlite.tables import Archive, State, load_archive, load_database, load_state
-from .keeping import name_for
+from .keeping import find_backups, name_for
 from .manifest import SUFFIX, Manifest
-from .places import BLOCK, Place, PlaceError, StoragePlace, check_kept, digest_of
+from .ownership import OwnerDescription, owner_of
+from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, check_kept, digest_of
 from .progress import SILENT, Progress
 
 logger = logging.getLogger("django_raftsqlite.backups")
@@ -85,6 +86,19 @@ def take_backup(
     _note(config, place, manifest)
     tell(manifest=manifest, seconds=monotonic() - began, error=None)
     return manifest
+
+
+def back_up_after_switch(config: NodeConfig, switched: int) -> None:
+    """Take a backup if the newest in the archive's storage precedes the switch of SQLite at the index ``switched``.
+
+    It is of the same kind as that one, so that the same rule removes it. A database's first backup is left to others.
+    """
+    assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
+    alias, place = config.archive.open.alias, config.archive.open()
+    owner, manifests = owner_of(config, alias), filter(None, (each.manifest for each in find_backups(place)))
+    own = [each for each in manifests if owner.whose(each) is OwnerDescription.OWN]
+    if own and own[-1].index < switched:
+        take_backup(alias, config, place, compress=bool(own[-1].compression), schedule=own[-1].schedule)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from django.conf import settings
 
 from ..backups.archived_log import unopened
 from ..backups.places import OpenStorage
+from ..backups.taking import back_up_after_switch
 from ..common.encryption import NO_KEY, KeyFile
 from ..common.wording import kind, listed, suggest
 from ..node.api import ArchiveConfig
@@ -52,7 +53,7 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         where, fault = '["hold"]', f"is {hold!r}."
         advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
-        return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold, unopened)
+        return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold, unopened, back_up_after_switch)
     given.problem("E005", f'["OPTIONS"]["archive"]{where}', fault, advice)
     return None
 

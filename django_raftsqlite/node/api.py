@@ -74,12 +74,14 @@ class ArchiveConfig:
 
     ``open`` returns the store. Committed entries are uploaded every ``interval`` seconds. While uploads fail, the
     node keeps up to ``hold`` bytes of the log beyond the usual limit. ``unopened`` finds files whose key is missing.
+    ``back_up`` takes the backup that is due after a switch to another SQLite at a log index.
     """
 
     open: Callable[[], ArchiveStore]
     interval: float
     hold: int
     unopened: Callable[[ArchiveStore, KeyFile, str | None], list[str]] = field(default=lambda *_: [], compare=False)
+    back_up: Callable[[NodeConfig, int], object] | None = field(default=None, compare=False)
 
 
 class Named(NamedTuple):

@@ -33,6 +33,7 @@ from .api import NodeConfig
 from .apply.applier import Applier
 from .apply.attempts import Attempts
 from .apply.speculation import WriterArbiter
+from .apply.sqlite_move import SqliteMove
 from .apply.stuck import Stuck
 from .attach.lease_page import PageWriter
 from .calls import Calls
@@ -69,9 +70,9 @@ from .rows.hints import HintFile
 from .serving import Serving
 from .start import members_file
 from .start.adoption import ADOPTED, how_to_load
-from .start.agreement import Agreement, cluster_name_fact
+from .start.agreement import REFERENCE, Agreement, cluster_name_fact
 from .start.clock_file import ClockFile
-from .start.facts import handshake_facts
+from .start.facts import handshake_facts, sqlite_build
 from .start.lock import FolderLock
 from .start.members_file import is_alone
 from .start.startup import open_machine, raft_config
@@ -177,6 +178,7 @@ class HostedNode(Calls):
             reserve=self._reserve,
             metrics=self._measures.metrics,
             wal_limit=config.wal_limit,
+            build=sqlite_build(config.registrars),
             halted=suspect is not None,
         )
         self._applied = applier.applied
@@ -231,6 +233,7 @@ class HostedNode(Calls):
         machine.before_commit = self._pacing.wait
         self._group_commit = GroupCommit(driver, leader_client, self._lease_queue)
         self._protocol = Protocol(address, config.protocols, self, driver, reports, leader=leader)
+        self._sqlite_move = SqliteMove(config, driver, reports, applier, leader)
         self._receipts = Receipts(driver, self._applied)
         self._member_lookup = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
         self._preference = Preference(config, driver.transfer, reports.announce, self._member_lookup)
@@ -298,6 +301,7 @@ class HostedNode(Calls):
             measures=self._measures,
             catching_up=self._catching_up,
             protocol=self._protocol,
+            sqlite_move=self._sqlite_move,
             note=self._note,
             agreement=self._agreement,
             aborts=self._aborts,
@@ -322,7 +326,7 @@ class HostedNode(Calls):
         yield from (self._member_changes, self._agreement, _Periodic(lambda tick: self._note_members(tick.view)))
         yield from (self._maintenance, self._member_lookup, self._archiver, self._entry_fetcher)
         yield from (self._divergence, self._verification, self._startup_comparison, self._clock_file)
-        yield from (self._end_requests, _Periodic(self._tick_lease), _Periodic(self._tick_expiry))
+        yield from (self._end_requests, _Periodic(self._tick_lease), _Periodic(self._tick_expiry), self._sqlite_move)
 
     def start(self) -> None:
         """Open the port and join the cluster. Raises OperationalError on failure."""
@@ -370,6 +374,7 @@ class HostedNode(Calls):
         self._agreement.tick()
         self._clock_file.close()
         self._events.close(OBSERVER_TIMEOUT_SECONDS)
+        self._sqlite_move.backups.close(OBSERVER_TIMEOUT_SECONDS)
         if (self.failed is None or (self.reopens and not self._applier.guard.halted)) and self.suspect is None:
             self._note.keep(self._applier.file_identity)
         self._lock.release()
@@ -431,13 +436,15 @@ class HostedNode(Calls):
     def on_commit_announced(self) -> None:
         """Schedule the applying of newly committed entries.
 
-        They are applied at once if a local caller may wait or read under the lease, and otherwise later, as a batch.
+        They are applied at once if a local caller may wait or read under the lease, or a member awaits their digests.
+        Otherwise they are applied later, as a batch.
         """
         if not self._applier.collected:
             return
         now = monotonic()
         left = self._woken + (APPLY_INTERVAL_SECONDS if self._driver.config.linger else 0.0) - now
-        if left <= 0 or now - self._waited < TICK_SECONDS or self._applied.awaited or self._lease_page.valid:
+        awaited = self._applied.awaited or self._lease_page.valid or self._sqlite_move.asked
+        if left <= 0 or now - self._waited < TICK_SECONDS or awaited:
             self._woken = now
             self._applier.wake()
         elif not self._lingers:
@@ -485,7 +492,8 @@ class HostedNode(Calls):
 
     def _facts(self) -> Facts:
         lasting = handshake_facts(self.config.registrars) | cluster_name_fact(self.config.group)
-        return Facts(lasting, {"uses": lambda: " ".join(sorted(self._agreement.uses()))})
+        uses = {"uses": lambda: " ".join(sorted(self._agreement.uses()))}
+        return Facts(lasting, uses | {REFERENCE: lambda: self._applier.committed_state.reference.build})
 
     def on_installed(self, resync: bool) -> None:
         if resync:

@@ -295,6 +295,15 @@ class WriteLockStatus(TypedDict):
     most_awaited: AwaitedStatus | None
 
 
+class SqliteMoveStatus(TypedDict):
+    """The SQLite whose results count, each member's own, and the last entry for which a member's has differed."""
+
+    reference: str | None
+    builds: dict[str, str]
+    differences: dict[str, str]
+    keeps_differing: bool
+
+
 class NodeStatus(NodeMeasures):
     """The status of a node and its cluster, as printed by ``manage.py raft status --format json``."""
 
@@ -315,6 +324,7 @@ class NodeStatus(NodeMeasures):
     leader_reachable: bool
     leader_silent: bool
     slow_reads: NotRequired[bool]
+    sqlite_move: NotRequired[SqliteMoveStatus]
     term: int
     election_timeout: float
     commit_index: int

@@ -364,6 +364,7 @@ class ItemKind(enum.IntEnum):
     LOCK = 12
     REFUSAL = 13
     LOCK_STATE = 14
+    REFERENCE = 15
     RESTORE = 20
     BEGIN_ARCHIVE = 21
     CLAIM_BACKUP = 22
@@ -389,6 +390,7 @@ SINCE = {
     ItemKind.ABORT: protocols.ABORT_RECORDS_SINCE,
     ItemKind.REFUSAL: protocols.LOCK_MANAGER_SINCE,
     ItemKind.LOCK_STATE: protocols.LOCK_MANAGER_SINCE,
+    ItemKind.REFERENCE: protocols.REFERENCE_SINCE,
 }
 """The first protocol version that allows each kind of item in the log. Unlisted kinds are allowed in version 1."""
 
@@ -408,6 +410,7 @@ class Item(NamedTuple):
     - LOCK: an encoded :class:`~.replay.locks.LoggedLockRequest`.
     - REFUSAL: the id of a :class:`~.replay.write_sets.RefusedRequest`.
     - LOCK_STATE: see :func:`~.replay.write_sets.lock_state_item`.
+    - REFERENCE: msgpack ``[build, moving]``, for a :class:`~.tables.Reference`.
     - RESTORE: an encoded :class:`~.replay.restoring.Restore`.
     - LEAVE_ARCHIVE: the name of the old archive, the name of the new archive, and the last index (8 bytes) up to
       which the old archive holds this cluster's entries.

@@ -48,6 +48,9 @@ class StatementError(Exception):
         return self.kind == "unicode" or self.code & 0xFF == apsw.SQLITE_CONSTRAINT
 
 
+UNKNOWN_SYNTAX = "malformed database schema"  # SQLite's message for damage, and for the syntax of a later version
+
+
 class NodeFault(Exception):
     """A failure of this node's disk, memory or database file, which stops the node from applying entries.
 

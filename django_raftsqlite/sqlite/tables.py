@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from .entry import Base, Outcome, RequestId, decode_outcome
+from .entry import Base, Outcome, RequestId, decode_outcome, pack, unpack
 from .text import quoted
 
 PREFIX = "_raftsqlite_"
@@ -66,6 +66,18 @@ CREATE TABLE IF NOT EXISTS _raftsqlite_protocol(
 """
 
 
+class Reference(NamedTuple):
+    """The SQLite whose results count in the cluster.
+
+    ``build`` begins with its version, and is empty until a log entry has named one. ``moving`` means that some member
+    has another build. ``since`` is the log index at which this build replaced another, or 0.
+    """
+
+    build: str = ""
+    moving: bool = False
+    since: int = 0
+
+
 @dataclass(slots=True)
 class State:
     """The state machine's position and counters, mostly stored in the single row of `_raftsqlite_state`.
@@ -86,6 +98,7 @@ class State:
     time: int = 0
     protocol: int = 1
     definitions: int = 0
+    reference: Reference = Reference()  # noqa: RUF009 - a tuple
 
     @property
     def base(self) -> Base:
@@ -103,6 +116,7 @@ class State:
             max(self.time, time),
             self.protocol,
             self.definitions,
+            self.reference,
         )
 
 
@@ -170,7 +184,7 @@ def load_state(connection: apsw.Connection) -> State:
     ).fetchall()
     row: Any = rows[0]
     state = State(*row)
-    state.definitions = load_definitions(connection)
+    state.definitions, state.reference = load_definitions(connection), load_reference(connection)
     return state
 
 
@@ -212,6 +226,17 @@ def save_definitions(connection: apsw.Connection, definitions: int) -> None:
     """Write the count of schema changes, within the caller's transaction."""
     value = definitions.to_bytes(8, "big")
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('definitions', ?)", (value,))
+
+
+def load_reference(connection: apsw.Connection) -> Reference:
+    """Return :attr:`State.reference`."""
+    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'reference'").fetchall()
+    return Reference(*unpack(rows[0][0])) if rows else Reference()
+
+
+def save_reference(connection: apsw.Connection, reference: Reference) -> None:
+    """Write :attr:`State.reference`, within the caller's transaction."""
+    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('reference', ?)", (pack(reference),))
 
 
 def load_outcome(connection: apsw.Connection, request: RequestId) -> Outcome | None:
@@ -278,11 +303,13 @@ def forget_archive(connection: apsw.Connection) -> None:
 
 
 def forget_log(connection: apsw.Connection) -> None:
-    """Delete the records of the last abort and load, and of former archives, within the caller's transaction.
+    """Delete the records of the last abort, load and reference, and of former archives, in the caller's transaction.
 
     Those records hold log indexes, which lose their meaning when a new log begins.
     """
-    connection.execute("DELETE FROM _raftsqlite_meta WHERE key IN ('abort', 'load') OR key GLOB 'left *'")
+    connection.execute(
+        "DELETE FROM _raftsqlite_meta WHERE key IN ('abort', 'load', 'reference') OR key GLOB 'left *'"
+    )
 
 
 def load_unlogged(connection: apsw.Connection) -> int:

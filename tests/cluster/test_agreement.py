@@ -75,12 +75,12 @@ def machines(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pyte
         logger.removeHandler(caplog.handler)
 
 
-def test_a_member_with_another_build_of_sqlite_is_kept_out_and_disturbs_nobody(machines: Machines) -> None:
+def test_a_member_with_other_functions_is_kept_out_and_disturbs_nobody(machines: Machines) -> None:
     """Both sides say what to install; with that the member is in again, and gets what it missed."""
     cluster = machines.cluster
-    machines.move(2, sqlite_limits="LENGTH=5")
-    text = "install the same wheel of apsw on both: SQLite's limits differ, 'LENGTH="
-    machines.said("No session with", f'it refused this node: "{text}')
+    machines.move(2, functions="other")
+    text = 'set the same OPTIONS["functions"] on both: functions differs'
+    machines.said("No session with", f"it refused this node: '{text}")
     machines.said("Refused a connection from", text)
     machines.meet({0, 1}, {0, 1}, {2})
     term = cluster.nodes[0].status()["term"]
@@ -111,8 +111,8 @@ def test_a_member_that_is_refused_again_and_again_is_one_line_in_the_log(
     """Until it is let in: the next refusal is news."""
     caplog.set_level(logging.DEBUG, "django_raftsqlite.raft")
     for times in (1, 2):
-        machines.move(2, sqlite_limits="LENGTH=5")
-        refused = ("Refused a connection from", "SQLite's limits differ")
+        machines.move(2, functions="other")
+        refused = ("Refused a connection from", "functions differs")
         eventually(
             lambda refused=refused, times=times: len(machines.lines(*refused, least=logging.DEBUG)) > 6 * times,
             "it tries again and again",
@@ -176,7 +176,7 @@ LOCAL_TIME = "both: the cluster uses 'localtime', which is"
 def test_where_the_cluster_asks_for_it_the_new_base_image_takes_over_with_the_majority(
     machines: Machines, asks: str, text: str
 ) -> None:
-    """As another SQLite does: who has it waits until there are more of its kind."""
+    """Who has it waits until there are more of its kind."""
     cluster = machines.cluster
     write(cluster.nodes[0], "CREATE TABLE u(a)")
     write(cluster.nodes[0], asks)

@@ -202,7 +202,7 @@ def test_an_old_node_with_an_empty_disk_is_kept_out_of_a_cluster_that_went_on(
     assert reachable == {trio.peers[0]: False, trio.peers[1]: False, trio.peers[2]: True}
 
 
-def test_an_upgrade_of_sqlite_goes_through_the_nodes_one_by_one_too(
+def test_under_an_old_protocol_another_sqlite_takes_over_with_the_majority(
     trio: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes with another SQLite than the others wait until they are more than half, and take over then."""

@@ -13,6 +13,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.versions.pairs import OLDEST
+
 from .cluster import ROOT, wait_until
 from .hosts import DEADLINE, Failed, Hosts
 
@@ -70,6 +72,8 @@ def prepare(debian: Path) -> None:
     subprocess.run(["rm", "-rf", wheels], check=True)
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--constraint", ROOT / "constraints.txt"]
     subprocess.run([*pip, "--wheel-dir", wheels, f"{ROOT}[certs,encryption]", *WHEELS], check=True)
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", wheels]
+    subprocess.run([*download, f"apsw=={OLDEST.apsw}"], check=True)
     subprocess.run(["cp", *ROOT.glob("tests/fixtures/format*/*-0.[3-9].*.whl"), wheels], check=True)
     subprocess.run(["git", "clone", "--quiet", "--bare", "--no-local", ROOT, wheels / "raftsqlite.git"], check=True)
 

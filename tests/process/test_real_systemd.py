@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import threading
@@ -13,9 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.versions.pairs import NEWEST, OLDEST
+
 from . import test_whole_stack as steps
+from .cluster import wait_until
 from .debian_hosts import DebianHosts, prepare
-from .hosts import Failed
+from .hosts import DEADLINE, Failed
 from .test_whole_stack import FIRST, TUTORIAL, Site, blocks
 
 DEPLOY = "sh machines/deploy.sh"
@@ -31,10 +35,11 @@ pytestmark = [
 
 class DebianSite(Site):
     version = " @ git+file://localhost/wheels/raftsqlite.git"
+    pins = ""
 
     def install(self) -> None:
         script = blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", "")
-        self.type(script.replace(" @ git+URL", self.version))
+        self.type(script.replace(" @ git+URL", self.version).replace("pip install", f"pip install {self.pins}"))
 
     def fails(self, script: str, pattern: str) -> str:
         with pytest.raises(Failed, match=f"(?s){pattern}") as caught:
@@ -175,6 +180,29 @@ def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(si
         site.type(f"cp -a machines ../old; venv/bin/python manage.py raft init {' '.join(site.machines)}")
         site.type(f"echo KEY=new >>machines/environment; {DEPLOY}")
     site.fails("sh ../old/deploy.sh", "Is a directory.*was not changed")
+
+
+def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: DebianSite) -> None:
+    site.pins = f"apsw=={OLDEST.apsw}"
+    site.follow_the_tutorial()
+    site.check("the tutorial")
+
+    def backups() -> int:
+        return site.hosts.run("shop-manage raft backups", on=FIRST).count(".sqlite3")
+
+    wait_until("there is a nightly backup", backups, DEADLINE, every=1.0)
+    for apsw in (NEWEST.apsw, OLDEST.apsw):
+        before, first = backups(), len(site.writer.acknowledged) - 1
+        with requests_succeed(site, f"apsw {apsw}"):
+            site.type(f"venv/bin/pip install apsw=={apsw}; venv/bin/pip freeze >requirements.txt; {DEPLOY}")
+        numbers = [int(name.removeprefix("group")) for name in site.writer.acknowledged[first:]]
+        assert numbers == list(range(numbers[0], numbers[-1] + 1)), "every write succeeds"
+        move = json.loads(site.hosts.run("shop-manage raft status --format json", on=FIRST))["sqlite_move"]
+        assert list(move["builds"].values()) == [move["reference"]] * 3
+        assert move["reference"].split(".")[:2] == apsw.split(".")[:2]
+        assert "All members have the same content" in site.hosts.run("shop-manage raft verify", on=FIRST)
+        wait_until("a backup follows the switch", lambda before=before: backups() > before, DEADLINE, every=1.0)
+    assert not re.search("is stuck|is suspect|could confirm", site.hosts.journals(10**6))
 
 
 def test_deploys_on_real_systemd_lose_no_request(site: DebianSite) -> None:

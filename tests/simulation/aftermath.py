@@ -61,6 +61,9 @@ class Aftermath:
             simulation.wait(self._clocks_agree, CLOCKS_MEET, "all hosts have the same log time")
         if simulation.scenario.upgrade:
             self._upgrade()
+        if simulation.scenario.differing:
+            simulation.versions.finish(HEALED)
+            self._verify()
         if simulation.scenario.damaged:
             self._damage()
         if simulation.scenario.damaged or simulation.checks.healed or simulation.scenario.upgrade:

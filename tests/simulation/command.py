@@ -45,6 +45,9 @@ _COUNTED = (
     "read_committed",
     "deadlocks",
     "lost_races",
+    "switches",
+    "differences",
+    "unconfirmed",
     "events",
 )
 
@@ -79,6 +82,7 @@ def explain(scenario: Scenario, report: Report, *, lines: int = SHOWN, shrinking
     parts += again.trace[-lines:]
     flags = " --shop" * scenario.shop + " --leases" * scenario.leases
     flags = " --lock-manager" if scenario == scenarios.for_lock_manager(scenario.seed) else flags
+    flags = " --sqlite-versions" if scenario.differing else flags
     parts.append(f"again: python -m tests.simulation --seed {scenario.seed}{flags} --trace")
     return "\n".join(parts)
 
@@ -99,9 +103,11 @@ def main() -> int:
     parser.add_argument("--shop", action="store_true", help="mix both isolation levels in every seed")
     parser.add_argument("--leases", action="store_true", help="read under read leases in every seed")
     parser.add_argument("--lock-manager", action="store_true", help="short runs that test the lock manager")
+    parser.add_argument("--sqlite-versions", action="store_true", help="members move between versions of SQLite")
     options = parser.parse_args()
     make = partial(scenarios.make, shop=options.shop or None, leases=options.leases or None)
     make = scenarios.for_lock_manager if options.lock_manager else make
+    make = scenarios.for_versions if options.sqlite_versions else make
     if options.seed is not None:
         return _one(make(options.seed), trace=options.trace, shrinking=not options.no_shrink)
     end = options.start + (options.seeds or 10**9)

@@ -9,6 +9,7 @@ import apsw
 
 from django_raftsqlite.node.reads.pacing import LONG_SECONDS
 
+from . import versions
 from .disk import VFS_NAME
 from .scenario import GENTLE, Fault
 from .world import Process
@@ -29,6 +30,7 @@ DEADLY = {
     "cramp",
     "crowd",
     "exit",
+    "move",
 }
 TRIES = 50
 
@@ -133,6 +135,11 @@ class Faults:
 
     def _kill(self, fault: Fault, machine: Machine) -> None:
         machine.kill()
+        self._boot_later(fault, machine)
+
+    def _move(self, fault: Fault, machine: Machine) -> None:
+        """Restart a machine with the version of SQLite that ``other`` numbers."""
+        self._simulation.versions.install(machine, (versions.OLD, versions.ODD, versions.THIRD)[fault.other])
         self._boot_later(fault, machine)
 
     def _power(self, fault: Fault, machine: Machine) -> None:

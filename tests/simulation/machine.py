@@ -22,6 +22,7 @@ from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.replacing import Replacer
 from tests.support.row_locks import held_locks, manager_of
 
+from . import versions
 from .disk import Disk
 from .history import NOTHING, Counter
 from .world import Process, Violation
@@ -168,6 +169,7 @@ class Machine:
         self.power_failures = 0
         self.reluctant = False
         self.old = simulation.scenario.upgrade
+        self.sqlite = versions.OLD
         self.wall = 0.0
         # Most clocks are as slow or as fast as read leases allow.
         self.lease_rate = simulation.chance(f"clock {number}").choice([SLOWEST, SLOWEST, 1.0, FASTEST, FASTEST])

@@ -44,6 +44,7 @@ class Scenario:
     - ``rests``: in the end, all background work must come to an end.
     - ``shop``: most transactions lock shared rows, at both isolation levels.
     - ``leases``: every process also reads at the level "current", and clock rates differ as much as that allows.
+    - ``differing``: members move between versions of SQLite, which differ for one of so many writes.
     """
 
     seed: int
@@ -85,6 +86,7 @@ class Scenario:
     rests: bool = False
     shop: bool = False
     leases: bool = False
+    differing: int = 0
 
     def without(self, faults: set[int]) -> Scenario:
         """Return a copy of the scenario without the faults at the given positions."""
@@ -289,6 +291,27 @@ def for_lock_manager(seed: int) -> Scenario:
             faults.append(Fault(round(when + chance.uniform(0.02, 0.2), 4), "transfer", -1))
     faults.sort(key=lambda fault: fault.at)
     return Scenario(seed, 3, 1.5, (0.001, 0.01), tuple(faults), 1, 1, 1, restores=restores, shop=True)
+
+
+def for_versions(seed: int) -> Scenario:
+    """Return a seed's scenario, in which the members also move to another SQLite, and often back or further.
+
+    A move may be unfinished, or so quick that all are down together. Half of the scenarios have few other faults.
+    """
+    scenario, chance = make(seed, leases=None), random.Random(f"versions {seed}")
+    share = chance.choice([0.25, 1.0])
+    faults = [fault for fault in scenario.faults if fault.kind not in KINDS or chance.random() < share]
+    at, machines = 0.0, range(scenario.nodes + scenario.spares)
+    for version in chance.choice([[1], [1, 0], [1, 0], [1, 2], [2, 1], [1, 0, 1]]):
+        gap = chance.choice([0.01, 0.4, 0.8, 1.5]) * 3 / max(len(machines), 3)
+        for who in chance.sample(machines, chance.choice([len(machines), chance.randint(1, len(machines))])):
+            at += gap * chance.uniform(0.5, 1.5)
+            lasts = round(chance.expovariate(1 / 0.3), 4)
+            faults.append(Fault(round(at, 4), "move", who, version, round(chance.random(), 4), lasts))
+        at += chance.uniform(0.0, 1.0)
+    faults.sort(key=lambda fault: fault.at)
+    seconds, differing = max(scenario.seconds, round(at, 4)), chance.choice([1, 5, 30, 200])
+    return replace(scenario, faults=tuple(faults), seconds=seconds, differing=differing)
 
 
 def _with_leases(scenario: Scenario) -> Scenario:

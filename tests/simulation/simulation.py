@@ -42,6 +42,7 @@ from .restores import Restores
 from .scenario import Scenario
 from .shop import READ_COMMITTED, Books
 from .storage import Storage
+from .versions import TABLE, Versions
 from .world import Process, Violation, World
 
 S = TypeVar("S", bound="Simulation")
@@ -79,6 +80,9 @@ class Report:
     read_committed: int = 0
     deadlocks: int = 0
     lost_races: int = 0
+    switches: int = 0
+    differences: int = 0
+    unconfirmed: int = 0
     events: int = 0
 
 
@@ -104,6 +108,7 @@ class Simulation:
         self.books = Books()
         self.faults = Faults(self)
         self.poisons = Poisons(self)
+        self.versions = Versions(self)
         self.desk = Disk(self.world, folder / "desk")
         self.restores = Restores(self, self.chance("lineages"))
         self.storage = Storage(self)
@@ -259,6 +264,8 @@ class Simulation:
     def _set_up(self) -> None:
         def act(connection: Connection) -> None:
             set_up(connection, self.scenario)
+            if self.scenario.differing:
+                connection.execute(TABLE)
             if self.scenario.bulky:
                 connection.execute("CREATE TABLE bulk (id INTEGER PRIMARY KEY, data)")
 
@@ -364,6 +371,9 @@ def run(scenario: Scenario, *, keep_trace: bool = False, switched_off: Callable[
         read_committed=simulation.books.outcomes[READ_COMMITTED],
         deadlocks=simulation.books.outcomes["deadlock"],
         lost_races=simulation.books.outcomes["lost race"],
+        switches=len(simulation.versions.switches),
+        differences=simulation.versions.differences,
+        unconfirmed=simulation.versions.unconfirmed,
         events=world.events,
     )
 
@@ -389,6 +399,8 @@ def _settings(simulation: Simulation) -> list[tuple[Any, str, Any]]:
         settings += [(disk_space, "MIN_FLOOR_BYTES", 256 * 1024), (disk_space, "MIN_LIMIT_BYTES", 128 * 1024)]
     if scenario.bulky and scenario.small_parts:
         settings.append((disk_space, "PART_BYTES", 700))
+    if scenario.differing:
+        settings += simulation.versions.patches()
     if scenario.restores:
         settings.append((restoring, "PART_BYTES", 20_000))
     if scenario.archive:

@@ -41,6 +41,14 @@ def test_no_seed_of_the_simulation_violates_an_invariant() -> None:
     assert done > 20 * SEEDS and reads > 20 * SEEDS and elections > 2 * SEEDS, "the seeds tested nothing"
 
 
+@pytest.mark.timeout(600)
+def test_no_move_to_another_sqlite_violates_an_invariant() -> None:
+    found = simulate("--sqlite-versions", "--seeds", "4", "--jobs", "2")
+    print(found.stdout, found.stderr)
+    assert found.returncode == 0
+    assert re.search(r" [1-9]\d* switches, [1-9]\d* differences", found.stdout), "the seeds tested nothing"
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", [soak("7"), "38"], ids=["any", "with damage"])
 def test_a_seed_gives_the_same_trace_each_time_and_in_each_process(seed: str) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from django_raftsqlite.common.clock import monotonic
+from django_raftsqlite.common.protocols import REFERENCE_SINCE
 from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.host import HostedNode
 from django_raftsqlite.node.process import ProcessNode
@@ -98,13 +99,15 @@ class Cluster:
     def quiet(self) -> dict[str, Any]:
         """Wait until the leader has no more internal entries to write, then return the result of :meth:`settle`.
 
-        The leader is done once the ids of all members are known and the newest protocol is in use.
+        The leader is done once the ids of all members are known, the newest protocol is in use, and the reference
+        SQLite is recorded.
         """
 
         def known() -> bool:
             leader = self.host(self.leader())
             everybody = all(member.id for member in leader._driver.view.members)
-            return everybody and leader._protocol.used == leader.config.protocols[1]
+            used, reference = leader._protocol.used, leader._applier.committed_state.reference
+            return everybody and used == leader.config.protocols[1] and (used < REFERENCE_SINCE or reference.build)
 
         eventually(known, "all members are known, and the newest protocol is in use")
         return self.settle()

@@ -23,6 +23,7 @@ from .state import Disturbance
 from .variables import parse
 
 MIGRATE_TIMEOUT_SECONDS = 86400.0
+REFERENCE_SINCE = 10  # as in common/protocols.py, which the steps cannot import
 OLDEST_MEMBER = 9
 """The newest protocol of 0.9.0. Later releases refuse the members of earlier ones."""
 PINNED = re.compile(r"[\w.,\[\]-]+==[^*]+|.*@[0-9a-f]{40}\b.*|--(hash|no-index|find-links|(extra-)?index-url).*|")
@@ -98,10 +99,10 @@ class Machine:
         self._refuse_edits(self._files.changes(self._release.wanted()))
         self._accidents.check_secrets()
         running = works and self._service.is_active() and wait(10, self._service.why_no_leader) is None
-        if running and old["sqlite"] != new["sqlite"]:
+        if running and old["sqlite"] != new["sqlite"] and self._service.protocol_in_use() < REFERENCE_SINCE:
             raise Failure(
                 f"the new requirements bring SQLite {new['sqlite']}, and members with {old['sqlite']} would refuse "
-                'it. Pin apsw in requirements.txt, or follow "A new version of SQLite" in the manual.'
+                "it. Pin apsw in requirements.txt until all machines have django-raftsqlite 0.10.0 or later."
             )
         downgrade = running and new["protocol"] < old["protocol"]
         if downgrade and (used := self._service.protocol_in_use()) > new["protocol"]:

@@ -156,6 +156,7 @@ def _explain(obstacle: Obstacle, status: NodeStatus) -> str:
         "failed": status["reason"],
         "suspect": status.get("suspect"),
         "stuck": status.get("stuck"),
+        "other results": "its SQLite keeps computing other results; `manage.py raft status` names the statement",
         "no leader": status.get("problem") or "it cannot reach a leader",
         "catching up": f"it is catching up with its cluster, and is at log index {status['applied_index']}",
         "joining": "it has not been promoted to a voter yet",

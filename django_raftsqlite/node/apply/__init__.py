@@ -2,6 +2,8 @@
 
 - ``applier`` applies committed entries in order, and owns the apply thread.
 - ``stuck`` describes an entry that cannot be applied, and times the retries.
+- ``confirmation`` checks the results of a member whose SQLite is not the cluster's.
+- ``sqlite_move`` fetches the digests for that check, and switches the cluster to another SQLite.
 - ``attempts`` records the entry that is being applied, so that the next process can detect a crash loop.
 - ``reserve`` sets disk space aside, so that a node with a full disk can still start and abort a request.
 - ``installer`` installs another node's copy of the database between two entries.

@@ -29,7 +29,7 @@ from ...sqlite.free_space import explain, of_disks
 from ...sqlite.replay.aborts import Abort, Cause, RequestFault, Work, aborts_in
 from ...sqlite.replay.locks import Locks
 from ...sqlite.replay.machine import StateMachine
-from ...sqlite.replay.summary import requests_in
+from ...sqlite.replay.summary import requests_in, statements_in
 from ...sqlite.tables import Archive, State
 from ..integrity.divergence import Digests
 from ..interfaces import Host, Outcomes
@@ -37,6 +37,7 @@ from ..telemetry.metrics import Metrics
 from ..threads import Applied
 from .attempts import NO_POSITION, Attempts
 from .checkpoints import Checkpoints
+from .confirmation import Confirmation, OtherResult, Unconfirmed
 from .file_guard import FileGuard
 from .installer import Installer
 from .reserve import Reserve
@@ -143,7 +144,7 @@ class Applier:
 
     Two helpers share the apply thread through :meth:`call`: ``installer`` installs other nodes' copies, and ``guard``
     handles writes by other programs. Once the guard distrusts the file, entries are dropped until the file is
-    replaced.
+    replaced. If this node's SQLite (``build``) is not the cluster's, each entry waits for its ``confirmation``.
 
     ``file_identity`` identifies the file after :meth:`close`, if the WAL was merged into the file. Any thread may
     read ``file_identity``, ``state``, ``digests``, ``applied``, ``stuck``, ``promised`` and ``closing``, and call
@@ -161,6 +162,7 @@ class Applier:
         reserve: Reserve,
         metrics: Metrics,
         wal_limit: int,
+        build: str,
         halted: bool = False,
     ) -> None:
         """Set up the applier. If ``halted`` is true, no entry is applied until the untrusted file is replaced."""
@@ -180,6 +182,9 @@ class Applier:
         self._brief_from = 0
         self._put_off: deque[Committed] = deque()
         self.guard = FileGuard(host, machine, arbiter, applier=self, halted=halted)
+        self.confirmation = Confirmation(build, machine)
+        self.on_publish: Callable[[], object] = lambda: None
+        self._unconfirmed = False  # the first waiting entry lacks its digest
         self.installer = Installer(host, machine, arbiter, self.guard, applier=self)
         self._checkpoints = Checkpoints(machine.file, arbiter, wal_limit, name=name, host=host, applier=self)
         self._collected: deque[Committed] = deque()
@@ -444,14 +449,15 @@ class Applier:
 
     def _catch_up(self) -> None:
         """Apply as many of the waiting entries as can be applied now."""
-        entries = self._put_off
-        while entries and (self.guard.halted or not self._backoff.left()):
+        entries, self._unconfirmed = self._put_off, False
+        while entries and not self._unconfirmed and (self.guard.halted or not self._backoff.left()):
             verdicts = self.verdicts
             self._check_aborts(verdicts)
             if self.guard.halted:
                 self._drop_first(entries)
                 continue
             together = len(entries) > 1 and self.stuck is None and entries[0][0] > self._singly_until
+            together = together and self.confirmation.is_ready(entries[0][0])
             if not (together and self._apply_batch(entries)) and self._apply_one(*entries[0], verdicts):
                 self._drop_first(entries)
             if entries and self.stuck is None:
@@ -488,6 +494,7 @@ class Applier:
                             or began - first > BATCH_SECONDS
                             or self.guard.halted
                             or index in self.verdicts
+                            or not self.confirmation.is_ready(index)
                         ):
                             break
                         self._present = index, began
@@ -531,6 +538,9 @@ class Applier:
         self.promised = 0
         self._verdict = verdict
         try:
+            if index > self._machine.applied_index and self.confirmation.must_wait(index, payload):
+                self._unconfirmed = True
+                return False
             aborts = {} if verdict is None else aborts_in((each.index, each.payload) for each in verdict.carried)
             pause = self._attempts.pause(index)
             if pause and self._attempts.position not in _positions(aborts):
@@ -552,7 +562,8 @@ class Applier:
             if self.closing or self.verdicts.get(index) == verdicts.get(index):
                 self._backoff.failed(monotonic() - began)
                 if not self.closing:
-                    self._get_stuck(index, error, began)
+                    statement = statements_in(payload) if isinstance(error, Unconfirmed) else None
+                    self._get_stuck(index, error, began, statement)
             return False
         finally:
             self._verdict = None
@@ -572,12 +583,14 @@ class Applier:
         work, cause = (error.work, error.cause) if isinstance(error, RequestFault) else (None, Cause.ERROR)
         if cause is Cause.NO_ROOM or of_disks(error.__cause__):
             self._reserve.release()
-        if before is None and not isinstance(error, HeldBack):
+        if before is None and not isinstance(error, HeldBack | Unconfirmed):
             logger.error("log entry %d cannot be applied", index, exc_info=error)
         if statement is None:
             statement = self.statement() or ("" if before is None else before.statement)
         since, tries = (began, 1) if before is None else (before.since, before.tries + 1)
         self.stuck = Stuck(index, statement, reason, since, tries, work, cause, isinstance(error, HeldBack))
+        if isinstance(error, OtherResult):
+            self.confirmation.on_difference(self.stuck)
         self._host.on_stuck_changed(self.stuck)
 
     def _clear_stuck(self) -> None:
@@ -679,7 +692,7 @@ class Applier:
     def _idle_timeout(self) -> float:
         """Return for how many seconds the thread may wait for a task before other work is due."""
         left = self._backoff.left() if self._put_off else self._checkpoints.left()
-        return CHECK_INTERVAL_SECONDS if left is None else min(left, CHECK_INTERVAL_SECONDS)
+        return CHECK_INTERVAL_SECONDS if left is None or self._unconfirmed else min(left, CHECK_INTERVAL_SECONDS)
 
     def _apply(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> None:
         if not payload:
@@ -717,6 +730,7 @@ class Applier:
         for verification in machine.verifications:
             self._host.on_verify(verification, index)
         self._host.settle(outcomes)
+        self.on_publish()
 
     def _until_it_works(self, index: int, term: int, payload: bytes, aborts: Mapping[int, Abort]) -> Outcomes:
         apply = partial(self._machine.apply, aborts=aborts) if aborts else self._machine.apply

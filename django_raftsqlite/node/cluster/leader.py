@@ -68,6 +68,7 @@ class Leader:
 
     - ``view`` is kept up to date by :class:`~.leader_client.LeaderClient`.
     - ``stopped`` means that no more entries are proposed.
+    - ``hurries`` means that this node needs the followers' digests, so they must learn of each commit at once.
     - ``health`` suspends proposals while this node is stuck.
     - ``disk_space_refusal`` returns the reason why there is no disk space for an item: see
       :meth:`~..disk_space.DiskSpace.refusal`.
@@ -102,7 +103,7 @@ class Leader:
         self.sequencer = Sequencer()
         self.row_locks = LeaderLocks(host, raft, self.sequencer, leader_client.answer, hint_file)
         self.view = RaftView("follower", 0, None, 0, 0, frozenset(), {})
-        self.stopped = False
+        self.stopped = self.hurries = False
         self._health = health
         self.disk_space_refusal: Callable[[Item, Mapping[bytes, int], int], str | None] = lambda *_: None
         self._arrived = False
@@ -248,6 +249,12 @@ class Leader:
         self.sequencer.submit(QueuedItem(b"protocol", item, False, "", float("inf")))
         self.dispatch()
 
+    def use_sqlite(self, build: str, moving: bool) -> None:
+        """As the leader, propose a :class:`~...sqlite.tables.Reference`."""
+        payload: bytes = msgpack.packb([build, moving])
+        self.sequencer.submit(QueuedItem(payload, Item(ItemKind.REFERENCE, payload), False, "", float("inf")))
+        self.dispatch()
+
     def long_commit(self) -> tuple[float, str] | None:
         """As the leader, return for how many seconds the lease holder has been sending a large transaction.
 
@@ -300,7 +307,7 @@ class Leader:
             return False
         self._in_flight[place[0]] = [write.request for write in batch if write.item.payload]
         self._responsiveness.proposed(place[0], monotonic())
-        for source in {write.source for write in batch}:
+        for source in self.view.connected if self.hurries else {write.source for write in batch}:
             self._raft.awaited_by(source)
         return True
 

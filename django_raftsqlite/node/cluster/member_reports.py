@@ -125,6 +125,7 @@ _REPORT_FIELDS: dict[str, tuple[type, ...]] = {
     "speaks": (int,),
     "priority": (int,),
     "zone": (str,),
+    "build": (str,),
     "paused": (int, float),
     "prepared": (int,),
     "applying": (dict,),

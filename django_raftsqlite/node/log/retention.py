@@ -11,7 +11,7 @@ import apsw
 
 from ...raft.config import RaftView
 from ...raft.driver import RaftDriver
-from ...sqlite.errors import NodeFault
+from ...sqlite.errors import UNKNOWN_SYNTAX, NodeFault
 from ...sqlite.file.copying import Copied, copy_database, inspect_copy
 from ..api import NodeConfig
 from ..apply.applier import Applier
@@ -223,7 +223,8 @@ class Maintenance(NodePart):
         try:
             found = inspect_copy(copy)
         except apsw.Error as error:
-            done(error)
+            newer = UNKNOWN_SYNTAX in str(error)  # the copy has passed its checksum
+            done(NodeFault(f"upgrade apsw on this member, whose SQLite cannot read it: {error}") if newer else error)
             return
         if (found.index, found.term) != (index, term):
             done(NodeFault(f"the copy is at log index {found.index}, term {found.term}, not at {index}, term {term}"))

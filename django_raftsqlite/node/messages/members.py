@@ -65,6 +65,8 @@ class MemberReport(TypedDict, total=False):
     speaks: int  # the newest protocol version that the member supports
     package: str
     sqlite: str
+    build: str  # SQLite's version, architecture and options
+    difference: str | None  # the last entry for which that build has computed another result
     release: ReleaseStatus | None  # of the project
 
     # Added by the receiver: its monotonic time and its commit index when the report arrived
@@ -265,6 +267,12 @@ class DigestVote(TypedDict):
     reason: NotRequired[str]
 
 
+class DigestExchange(TypedDict):
+    type: Literal["node.digests_wanted", "node.digests_known"]  # from the index on, or up to it
+    index: int
+    digests: NotRequired[Sequence[tuple[int, bytes]]]  # by log index, as far as they are kept
+
+
 class WrongContent(TypedDict):
     type: Literal["node.verified_wrong"]
     id: bytes
@@ -310,5 +318,5 @@ FromLeader = Refused | LeaseGranted | LeaseWanted | LeaseHeld | RowsAnswer | Row
 SnapshotMessage = SnapshotOffer | SnapshotRequest | SnapshotChunk | SnapshotGone
 _AboutData = VisibleRequest | VisibleAnswer | Receipt | EntriesRequest | EntriesAnswer | DigestVote | WrongContent
 _ForOperators = ChangeRequest | ChangeAnswer | EndCommand | EndAnswer
-Message = ProgressReport | ToLeader | FromLeader | SnapshotMessage | _AboutData | _ForOperators
+Message = ProgressReport | ToLeader | FromLeader | SnapshotMessage | _AboutData | DigestExchange | _ForOperators
 TYPES: list[str] = [name for kind in get_args(Message) for name in get_args(kind.__annotations__["type"])]

@@ -25,12 +25,8 @@ logger = logging.getLogger("django_raftsqlite.node")
 
 NAME = "uses.json"
 
-_REFUSED = frozenset({"architecture", "functions", "sqlite"})
-_OF_BUILDS = {
-    "sqlite build": "install the same wheel of apsw on both: SQLite is built differently",
-    "sqlite limits": "install the same wheel of apsw on both: SQLite's limits differ",
-    "sqlite settings": 'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ',
-}
+REFERENCE = "reference"  # the fact that names the cluster's SQLite: empty until there is one, and absent in 0.9.0
+_OF_SQLITE = frozenset({"architecture", "sqlite", "sqlite build", "sqlite limits", "sqlite settings"})
 _CLUSTER_NAME = "group"
 _SHOWN = 3
 """The maximum number of options or functions that a message names. A handshake reply holds only 300 characters."""
@@ -98,8 +94,8 @@ def _computes(side: Hello) -> dict[str, str]:
 def differences(here: Hello, there: Hello) -> Iterator[Mismatch]:
     """Yield the differences between two members' handshake facts. Each text gives the remedy, then the reason.
 
-    Fatal differences, which keep the members from connecting, come first. A different SQLite is fatal, since it may
-    plan or compute any statement differently, or refuse a statement that other members accept.
+    Fatal differences, which keep the members from connecting, come first. A different SQLite is fatal until
+    the cluster has a reference, against which the members can check their results.
 
     A C library function (``sin()``, the local time) with different results is fatal only if the schema or a write has
     used the function, because the next such write would produce different rows. Both sides reach the same verdict,
@@ -110,41 +106,20 @@ def differences(here: Hello, there: Hello) -> Iterator[Mismatch]:
     Only facts that both sides send are compared, since older and newer versions send other facts. Extensions are the
     exception: a member that names no extensions has none.
     """
-    others = dict(_of_others(here, there))
-    all_differences = [
-        *_of_cluster_names(here, there),
-        *_of_builds(here, there),
-        *_of_extensions(here, there),
-        *_of_mathematics(here, there),
-        *_of_local_time(here, there),
-        *_of_stemmers(here, there),
-        *others.values(),
-    ]
-    # Another version of SQLite explains why its build differs, too.
-    yield from sorted(all_differences, key=lambda each: (not each.fatal, each is not others.get("sqlite")))
+    kinds = _of_cluster_names, _of_sqlite, _of_extensions, _of_mathematics, _of_local_time, _of_stemmers, _of_others
+    yield from sorted((found for kind in kinds for found in kind(here, there)), key=lambda each: not each.fatal)
 
 
-def _of_others(here: Hello, there: Hello) -> Iterator[tuple[str, Mismatch]]:
-    covered = {
-        *_OF_BUILDS,
-        "mathematics",
-        "local time",
-        "uses",
-        STEMMER,
-        HISTORY,
-        _CLUSTER_NAME,
-        EXTENSIONS,
-        READ_EXTENSIONS,
-    }
+def _of_others(here: Hello, there: Hello) -> Iterator[Mismatch]:
+    covered = {*_OF_SQLITE, "mathematics", "local time", "uses"}
+    covered |= {STEMMER, HISTORY, REFERENCE, _CLUSTER_NAME, EXTENSIONS, READ_EXTENSIONS}
     if "local time" in here.facts and "local time" in there.facts:
         covered.add("tz")  # two names may denote the same time zone
     for name in sorted((here.facts.keys() & there.facts.keys()) - covered):
         if here.facts[name] != there.facts[name]:
-            fatal = name in _REFUSED
-            why = "; it must be the same on both nodes, or their rows could differ" if fatal else ""
-            text = f"{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}{why}"
             advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
-            yield name, Mismatch(advice + text, fatal=fatal)
+            text = f"{advice}{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}"
+            yield Mismatch(text, fatal=bool(advice))
 
 
 def cluster_name_fact(name: str) -> dict[str, str]:
@@ -165,14 +140,17 @@ def _of_cluster_names(here: Hello, there: Hello) -> Iterator[Mismatch]:
         yield Mismatch(f'they belong to different clusters: OPTIONS["group"] is {names}', fatal=True)
 
 
-def _of_builds(here: Hello, there: Hello) -> Iterator[Mismatch]:
-    for name, what in _OF_BUILDS.items():
-        if name not in here.facts or name not in there.facts:
-            continue
-        ours, theirs = here.facts[name].split(), there.facts[name].split()
-        only_there, only_here = _only(theirs, ours), _only(ours, theirs)
-        if only_there or only_here:
-            yield Mismatch(f"{what}, {_on(there, only_there)}, {_on(here, only_here)}", fatal=True)
+def _of_sqlite(here: Hello, there: Hello) -> Iterator[Mismatch]:
+    """Yield the first difference of the two SQLites, which explains the others."""
+    references = [side.facts.get(REFERENCE) for side in (here, there)]
+    fatal = None in references or not any(references)
+    advice = "install the same wheel of apsw on both, until the cluster runs with 0.10.0 on all members: " * fatal
+    for name in sorted(_OF_SQLITE & here.facts.keys() & there.facts.keys()):
+        ours, theirs = (set(side.facts[name].split()) for side in (here, there))
+        if ours != theirs:
+            only_here, only_there = (" ".join(sorted(words)[:_SHOWN]) for words in (ours - theirs, theirs - ours))
+            yield Mismatch(f"{advice}{name} differs: {_on(there, only_there)}, {_on(here, only_here)}", fatal)
+            return
 
 
 def _of_extensions(here: Hello, there: Hello) -> Iterator[Mismatch]:
@@ -189,17 +167,6 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Mismatch]:
                 f"{_on(there, only_there)}, {_on(here, only_here)}",
                 fatal=name == EXTENSIONS,
             )
-
-
-def _only(words: list[str], others: list[str]) -> str:
-    """Return the first few of ``words`` that ``others`` lacks, as text for a message about two SQLite builds.
-
-    A word of the form `NAME=value` is listed only if ``others`` has the same NAME with another value.
-    """
-    names = {word.partition("=")[0] for word in others}
-    found = [word for word in words if word not in others and ("=" not in word or word.partition("=")[0] in names)]
-    more = [f"and {len(found) - _SHOWN} more"] if len(found) > _SHOWN else []
-    return " ".join([*found[:_SHOWN], *more])
 
 
 def _of_mathematics(here: Hello, there: Hello) -> Iterator[Mismatch]:

@@ -63,6 +63,12 @@ def handshake_facts(registrars: Sequence[Registrar]) -> dict[str, str]:
     }
 
 
+def sqlite_build(registrars: Sequence[Registrar]) -> str:
+    """Return the name of this node's SQLite: its version, the architecture, and a digest of how it was built."""
+    options = f"{capabilities.build()} {capabilities.limits(registrars)} {capabilities.settings(registrars)}"
+    return f"{apsw.sqlite_lib_version()} ({platform.machine()}, {hashlib.sha256(options.encode()).hexdigest()[:8]})"
+
+
 def _extensions(registrars: Sequence[Registrar]) -> dict[str, str]:
     loaded = capabilities.extensions_of(registrars)
     found = {

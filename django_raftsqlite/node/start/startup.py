@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -13,10 +13,14 @@ from ...common.temporary import SCRATCH, remove_abandoned
 from ...exceptions import OperationalError
 from ...raft.config import LINGER_SECONDS, RaftConfig
 from ...sqlite import forking, free_space
+from ...sqlite.determinism.connections import open_for_inspection
+from ...sqlite.errors import UNKNOWN_SYNTAX
 from ...sqlite.replay.machine import StateMachine
+from ...sqlite.tables import load_reference
 from ..api import NodeConfig
 from ..integrity.note import REPLACED, FileNote
 from . import adoption
+from .facts import sqlite_build
 from .members_file import is_alone
 
 NOT_BY_COPY = (
@@ -102,10 +106,25 @@ def _open(config: NodeConfig, suspect: str | None) -> tuple[StateMachine, str | 
     try:
         return make(), suspect
     except (apsw.CorruptError, apsw.NotADBError) as error:
+        build = _reference_of(config.name) if UNKNOWN_SYNTAX in str(error) else ""
+        if build not in {"", sqlite_build(config.registrars)}:
+            raise OperationalError(
+                f"SQLite {apsw.sqlite_lib_version()} cannot read {config.name} ({error}). Upgrade apsw on this "
+                f"member: the cluster uses SQLite {build}"
+            ) from error
         if is_alone(config):
             raise
         aside = _set_aside(config.name)
         return make(), f"SQLite could not use its database file, which has been moved to {aside}: {error}"
+
+
+def _reference_of(database: Path) -> str:
+    """Return the reference SQLite of a file whose schema cannot be parsed, or an empty string."""
+    with suppress(apsw.Error), closing(open_for_inspection(database)) as connection:
+        connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 0)
+        connection.pragma("writable_schema", "ON")  # which ignores errors in the schema
+        return load_reference(connection).build
+    return ""
 
 
 def _set_aside(database: Path) -> Path:

@@ -15,6 +15,7 @@ from ...sqlite.determinism.stemmer import stemmer_version
 from ...sqlite.lock_modes import HASHED
 from ..api import NodeConfig
 from ..apply.applier import Applier, Applying
+from ..apply.sqlite_move import SqliteMove
 from ..cluster.aborts import Aborts
 from ..cluster.leader import Leader
 from ..cluster.lease import LeaseQueue
@@ -66,6 +67,7 @@ class Report:
         measures: Measures,
         catching_up: CatchingUp,
         protocol: Protocol,
+        sqlite_move: SqliteMove,
         note: FileNote,
         agreement: Agreement,
         aborts: Aborts,
@@ -89,6 +91,7 @@ class Report:
         self._measures = measures
         self._catching_up = catching_up
         self._protocol = protocol
+        self._sqlite_move = sqlite_move
         self._note = note
         self._agreement = agreement
         self._aborts = aborts
@@ -136,6 +139,7 @@ class Report:
             "lineage": state.base.lineage.hex(),
             "digest": state.digest.hex(),
             "protocol": protocol,
+            "sqlite_move": self._sqlite_move.status(view),
             "applying": _applying_status(self._busy.here()),
             "wal_bytes": self._applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
@@ -277,18 +281,19 @@ class Report:
             "applying": _applying_status(self._busy.here()),
             "log_bytes": self._driver.log_bytes,
             **self._measures.progress(),
+            **self._sqlite_move.progress(),
             "space": self._disk_space.report,
         }
 
     def _wanted_copy(self) -> int | None:
         """Return the lowest acceptable log index of the snapshot that this node requests, or None if it needs none.
 
-        A node requests a snapshot when it is suspect, or has been stuck for COPY_AFTER_SECONDS.
+        A node requests a snapshot when it is suspect, stuck with another SQLite, or stuck for COPY_AFTER_SECONDS.
         """
         if self._file_health.wants_copy() and self._driver.halted:
             return self._maintenance.useful_from
-        stuck = self._applier.stuck
-        if stuck is not None and monotonic() - stuck.since > COPY_AFTER_SECONDS:
+        stuck, at_once = self._applier.stuck, self._applier.confirmation.needed
+        if stuck is not None and (at_once or monotonic() - stuck.since > COPY_AFTER_SECONDS):
             return self._driver.installable_from
         return None
 

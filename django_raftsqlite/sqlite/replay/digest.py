@@ -225,24 +225,30 @@ def by_key(changeset: bytes) -> bytes:
     """
     if len(changeset) >= _STREAM_ABOVE:
         return changeset
-    packed, rows, table = _packer().pack, dict[bytes, bytes](), None
+    packed, rows, table, respelled = _packer().pack, dict[bytes, Any](), None, []
     changes: Any = apsw.Changeset.iter(changeset)
     try:
         for change in changes:
             old, new = change.old, change.new
             if change.name != table:
-                table, columns = change.name, sorted(change.pk_columns)
-                if len(columns) > _MAX_KEY_COLUMNS:
-                    raise apsw.SQLError("too many columns in the primary key")
-                key_of = itemgetter(*columns)
+                table, key_of = change.name, itemgetter(*sorted(change.pk_columns))
                 same_key = key_of([apsw.no_change] * change.column_count)
-            if old is None:
-                rows.setdefault(packed((table, key_of(new))), packed(new))
-            else:
-                rows[packed((table, key_of(old)))] = packed((old, new) if new and key_of(new) == same_key else None)
+                if len(change.pk_columns) > _MAX_KEY_COLUMNS:
+                    raise apsw.SQLError("too many columns in the primary key")
+            key = packed((table, key_of(old or new)))
+            if old or key not in rows:
+                rows[key] = old, new
+            if old and new and key_of(new) != same_key:
+                respelled.append((key, old, packed((table, key_of(_filled(new, old))))))
     except UnicodeDecodeError:
         return changeset
-    return b"".join([key + rows[key] for key in sorted(rows)])
+    for key, old, inserted in respelled:
+        rows[key] = _filled(old, rows.get(inserted, (None, old))[1] or old), None
+    return _packed(sorted(rows.items())) if rows else b""
+
+
+def _filled(values: Sequence[Any], others: Sequence[Any]) -> list[Any]:
+    return [other if value is apsw.no_change else value for value, other in zip(values, others, strict=True)]
 
 
 def _may_list_undone(session: apsw.Session) -> bool:

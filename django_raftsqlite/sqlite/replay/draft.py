@@ -10,7 +10,7 @@ import msgpack
 from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
 from ..entry import Item, ItemKind, LoggedTransaction, Outcome, RequestId, RowClaimChange, Status, encode_outcome
 from ..errors import MalformedEntry
-from ..tables import Archive, State
+from ..tables import Archive, Reference, State, save_reference
 from .digest import new_digest
 from .ledger import Ledger
 from .locks import LockAction, Locks, LoggedLockRequest
@@ -39,6 +39,7 @@ class Draft:
     backups: list[bytes] = field(default_factory=list)
     left: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
     redefined: bool = False
+    partial: bool = False  # the digest leaves changed rows out
 
     def defined(self) -> None:
         """Record that the schema has changed."""
@@ -51,6 +52,7 @@ class Draft:
         digest = new_digest(self.state.digest)
         decision.feed(digest, request)
         self.state.digest = digest.digest()
+        self.partial |= decision.partial
 
     # Parts are left out of the digest. Only the assembled transaction counts, however it was split.
 
@@ -136,6 +138,8 @@ class Draft:
             state.protocol = max(state.protocol, numbers_in(item)[0])
         elif item.kind is ItemKind.LOCK_STATE:
             store_lock_state(ledger.connection, item.payload, state)
+        elif item.kind is ItemKind.REFERENCE:
+            self._use_sqlite(*msgpack.unpackb(item.payload))
         elif item.kind is ItemKind.EXPIRE_PARTS:
             self.parts.expire(state.time - numbers_in(item)[0])
         elif item.kind is not ItemKind.ABORT:  # an abort takes effect when the aborted request's entry is applied
@@ -143,6 +147,14 @@ class Draft:
             for origin in ledger.expire(state.version - versions, state.time - milliseconds):
                 digest.update(origin)
         state.digest = digest.digest()
+
+    def _use_sqlite(self, build: str, moving: bool) -> None:
+        state, former = self.state, self.state.reference
+        since = former.since if former.build in {"", build} else state.applied_index
+        state.reference = Reference(build, moving, since)
+        save_reference(self.ledger.connection, state.reference)
+        if former.moving and state.reference != former:  # even thorough digests leave virtual tables out
+            self.verifications.append(state.applied_index.to_bytes(16, "big"))
 
     def _begin_lineage(self, lineage: bytes) -> None:
         self.state.lineage = lineage

@@ -93,6 +93,7 @@ class StateMachine:
     - ``begins`` is a callback that gets each request's position in the entry before the request runs. It is not
       called for position 0, unless the entry was restarted.
     - ``before_commit`` is a callback that may delay the COMMIT of an entry outside a batch.
+    - ``confirm`` is a callback that gets each entry's result before the COMMIT, and may raise NodeFault.
     - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
     - ``holders`` has the row locks that older releases have published, as of ``applied_index``.
 
@@ -133,6 +134,7 @@ class StateMachine:
         self.verifications: list[bytes] = []
         self.begins: Callable[[int], object] = lambda _position: None
         self.before_commit: Callable[[], object] = lambda: None
+        self.confirm: Callable[[Draft], object] = lambda _draft: None
         self.open()
 
     def open(self) -> None:
@@ -498,6 +500,7 @@ class StateMachine:
         self._runner.begin({} if alone is None else alone.pragmas)
         self.file.watch.check_commits()
         answers = self._run(draft, items, forced)
+        self.confirm(draft)
         self.before_commit()
         self._committing = True
         self._commit(draft)
@@ -523,7 +526,9 @@ class StateMachine:
         else:
             before, draft.state = draft.state, draft.state.at(index, term, entry.time)
             draft.locks.step(before.time, draft.state.time)
-        return self._run(draft, items, {})
+        answers = self._run(draft, items, {})
+        self.confirm(draft)
+        return answers
 
     def _run(
         self, draft: Draft, items: list[_Decoded], forced: dict[int, Decision | None]
@@ -690,7 +695,7 @@ class StateMachine:
                 decision = Decision(refusal)
             else:
                 decision = forced or self._runner.run(
-                    position, transaction, seen=seen, solo=draft.solo, suspected=suspected, protocol=state.protocol
+                    position, transaction, seen=seen, solo=draft.solo, suspected=suspected, state=state
                 )
                 if transaction.row_claim is not None and decision.changed:
                     draft.change_row_claim(self._connection, transaction.row_claim)

@@ -200,6 +200,7 @@ class Replacer:
                 locks.begin_lineage(left_tokens(staged), clock if state.protocol >= CLOCK_TOKENS_SINCE else 0)
             decision = Decision(Outcome(Status.DONE), changed=True, changes=restore.parted.sha256 + restore.lineage)
             draft.record(decision, request)
+            self._machine.confirm(draft)
 
             def save(connection: apsw.Connection) -> None:
                 ledger.connection = connection

@@ -34,3 +34,10 @@ def requests_in(payload: bytes) -> list[RequestSummary]:
         elif item.kind is ItemKind.RESTORE:
             summaries.append(RequestSummary(position, "a restore"))
     return summaries
+
+
+def statements_in(payload: bytes) -> str:
+    """Return the beginning of each different statement in an entry, as far as they are shown."""
+    items = (item for item, _ in map(without_seen, decode_entry(payload).items) if item.kind is ItemKind.TRANSACTION)
+    texts = (each.sql[: SHOWN // 2] for item in items for each in decode_transaction(item.payload).statements)
+    return " ".join("; ".join(dict.fromkeys(texts)).split())[: 3 * SHOWN]

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 
 import apsw
@@ -72,6 +73,21 @@ class ReachedTables:
             for table in reached:
                 self._calls |= calls.pop(table)
                 self._words |= reaches[table]
+
+
+@contextmanager
+def written_tables(connection: apsw.Connection, *, defines: bool) -> Iterator[list[str]]:
+    """Yield a list that receives the ordinary tables which the block writes or, if it ``defines`` any, alters."""
+    definitions = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND ?"
+    before = set(connection.execute(definitions, (defines,)))
+    names: dict[Any, bool] = dict.fromkeys(["sqlite_stat1", "sqlite_stat4"] if defines else [], True)
+    tables: list[str] = []
+    with closing(apsw.Session(connection, "main")) as session:
+        session.table_filter(lambda name: not names.setdefault(name, True))  # false, so that no row is recorded
+        yield tables
+    names |= {name: True for name, _ in set(connection.execute(definitions, (defines,))) - before}
+    rows: Any = connection.execute(_TABLES).fetchall()
+    tables += [name for (name,) in rows if name in names]
 
 
 def stored_values(connection: apsw.Connection, table: str) -> str:

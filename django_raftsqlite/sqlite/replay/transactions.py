@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 
 import apsw
 
@@ -31,23 +31,26 @@ from ..entry import (
     Statement,
     Statements,
     Status,
+    pack,
     result_digest,
 )
 from ..errors import Damaged, NodeFault, StatementError
 from ..file.page_cache import WriterCache
 from ..sql.pragmas import STATE, StatePragmas
-from ..tables import announce_statistics
+from ..tables import State, announce_statistics
 from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
 from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_outcome, feed_schema
 from .execution import result_of, run
 from .inserts import Inserts, Target
 from .parts import StoredStatements
 from .rowids import LARGEST_BYTES, Rowids
-from .table_digest import hash_tables
+from .table_digest import hash_tables, written_tables
 from .write_sets import find_miswritten
 
 MAX_ROWS = 500
 """The most rows that a direct write may change and still have them hashed. Above that, nodes compare the count."""
+MAX_ROWS_WHILE_MOVING = 20_000
+"""The same while the members have different SQLites. Above that, they compare the whole tables."""
 
 _RETRIED = (apsw.BusyError, apsw.LockedError, apsw.InterruptError, apsw.ProtocolError)
 _DEFERRED_FAILED = StatementError(apsw.SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
@@ -68,6 +71,7 @@ class Decision:
     changed: bool = False
     defined: bool = False
     changes: bytes = b""
+    partial: bool = False  # whether ``changes`` leaves rows out
 
     def feed(self, digest: hashlib.blake2b, request: RequestId) -> None:
         feed_outcome(digest, request, self.outcome, self.rowcounts)
@@ -117,7 +121,7 @@ class TransactionRunner:
         self._rowids = Rowids(connection)
         self._pragmas = StatePragmas(connection)
         self._changed_schema = False
-        self._protocol, self._keyed = 0, False
+        self._protocol, self._keyed, self._moving = 0, False, False
         self.statement = ""
         self.c_functions: frozenset[str] = frozenset()
 
@@ -204,29 +208,31 @@ class TransactionRunner:
         seen: SeenChanges | None,
         solo: bool,
         suspected: bool,
-        protocol: int,
+        state: State,
     ) -> Decision:
         """Run the transaction at ``position`` in the current entry within a savepoint, and return the result.
 
         The savepoint is used even for an entry's only transaction, because savepoints affect virtual tables. ``seen``
         describes the rows changed in the sender's dry run, if known. ``solo`` means that the transaction has the
-        entry to itself. ``protocol`` is the cluster's protocol version. ``suspected`` marks a second run after
+        entry to itself. ``state`` has the cluster's protocol and reference. ``suspected`` marks a second run after
         SQLITE_FULL. An exhausted AUTOINCREMENT then fails the transaction, whereas a full disk is a fault of the
         node.
 
         Raises TransactionLost, NodeFault, or SQLite's error if that error is a fault of the node.
         """
-        state = transaction.pragmas
+        pragmas, protocol = transaction.pragmas, state.protocol
         if not solo and (
-            transaction.solo or state.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
+            transaction.solo or pragmas.get("foreign_keys", STATE["foreign_keys"]) != STATE["foreign_keys"]
         ):
             return _failed(StatementError(apsw.SQLITE_ERROR, "this transaction must be alone in its log entry"))
         self._protocol, self._keyed = protocol, protocol >= KEYED_DIGESTS_SINCE
+        self._moving = state.reference.moving
+        digested = self._thoroughly if self._moving else self._digested
         done = verbs(transaction.statements)
         definitions = not DDL.isdisjoint(done)
         connection = self._connection
         connection.execute("SAVEPOINT _raftsqlite")
-        self._pragmas.set_within(state)
+        self._pragmas.set_within(pragmas)
 
         def run() -> Decision:
             connection.counters.restart(marked=protocol >= COUNTS_SINCE)
@@ -244,17 +250,30 @@ class TransactionRunner:
         def undo() -> None:
             self._undo()
             self._reload_schema()
-            self._pragmas.set_within(state)
+            self._pragmas.set_within(pragmas)
 
         ended = self._rowids.at_end() if protocol >= REPEATED_SINCE and not DML.isdisjoint(done) else None
-        decision = self._digested(run, transaction, done, seen)
+        decision = digested(run, transaction, done, seen)
         if ended is not None and decision.changed and self._rowids.may_draw(transaction.statements, ended):
             undo()
             drawn = self._rowids.draws(run, undo)
-            decision = _failed(_NO_ROWID_LEFT) if drawn else self._digested(run, transaction, done, seen)
+            decision = _failed(_NO_ROWID_LEFT) if drawn else digested(run, transaction, done, seen)
         connection.execute("RELEASE _raftsqlite")
         if definitions:
             self._reload_schema()
+        return decision
+
+    def _thoroughly(
+        self, run: Callable[[], Decision], logged: LoggedTransaction, done: frozenset[str], seen: SeenChanges | None
+    ) -> Decision:
+        """Like :meth:`_digested`, but also hash the returned rows, and the tables whose changes are only counted."""
+        with written_tables(self._connection, defines=not DDL.isdisjoint(done)) as tables:
+            decision = self._digested(run, logged, done, seen)
+        answers = [decision.outcome.result, *chain(*decision.outcome.groups or ())]
+        decision.changes += pack([each.rows for each in answers if isinstance(each, Result)])
+        if decision.partial:
+            decision.changes += hash_tables(self._connection, tables)
+            decision.partial = False
         return decision
 
     def _digested(
@@ -277,7 +296,7 @@ class TransactionRunner:
                     announce_statistics(self._connection)
                 digest = hashlib.blake2b(digest_size=32)
                 feed_schema(digest, self._connection)
-                decision.changes = digest.digest()
+                decision.changes, decision.partial = digest.digest(), True
                 self._rowids.forget()
             return decision
         if self._protocol < BOUNDED_SINCE:
@@ -339,7 +358,8 @@ class TransactionRunner:
         self._recorder.start(MAX_MEMORY_BYTES)
         try:
             decision = run()
-            if not decision.changed or self._connection.counters.written() > MAX_ROWS:
+            most = MAX_ROWS_WHILE_MOVING if self._moving else MAX_ROWS
+            if not decision.changed or self._connection.counters.written() > most:
                 return self._counted(decision)
             self._recorder.check_size()
             if self._recorder.complete:
@@ -355,7 +375,7 @@ class TransactionRunner:
     def _counted(self, decision: Decision) -> Decision:
         """Put the number of rows written, instead of a hash of the rows, into ``decision``, and return it."""
         if decision.changed:
-            decision.changes = self._count()
+            decision.changes, decision.partial = self._count(), True
         return decision
 
     def _count(self) -> bytes:

@@ -181,7 +181,11 @@ def test_a_sound_group_has_nothing_to_warn_of() -> None:
             False,
         ),
         ({"of": {PEERS[1]: {"clock_offset": -90.0}}}, "The clock of 10.0.0.2:7100 is 2 min behind.", False),
-        ({"of": {PEERS[1]: {"sqlite": "3.50.0"}}}, "different versions of SQLite: 3.50.0, 3.54.1", False),
+        (
+            {"sqlite_move": {"builds": {"a:1": "3.54.1", "b:1": "3.55.0"}, "differences": {}}},
+            "A move to another SQLite is unfinished: a:1 has 3.54.1, b:1 has 3.55.0",
+            False,
+        ),
         ({"of": {PEERS[1]: {"space": {"database": 2**30, "free": 2**30}}}}, "has 1.0 GiB left", False),
         ({"of": {PEERS[1]: {"verified": {"index": 1, "digest": None, "problem": "I/O"}}}}, "could not verify", False),
         ({"applying": {"index": 1, "seconds": 75.0, "statement": "VACUUM"}}, "for 1 min", False),

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.start.agreement import Agreement, cluster_name_fact, differences
+from django_raftsqlite.node.start.agreement import REFERENCE, Agreement, cluster_name_fact, differences
 from django_raftsqlite.node.start.facts import handshake_facts
 from django_raftsqlite.raft.net.handshake import Facts, Hello, Mismatch
 
@@ -42,16 +42,31 @@ def test_only_what_both_tell_is_compared() -> None:
     assert compared({}) == []
 
 
-def test_another_sqlite_is_refused_and_another_python_is_told() -> None:
+def test_another_python_is_told() -> None:
     assert compared({**HERE, "python": "3.1"}) == [
         Mismatch(f"python differs: '3.1' on b:1, {HERE['python']!r} on a:1"),
     ]
-    first, second = compared({**HERE, "architecture": "abacus", "python": "3.1", "sqlite": "3.1"})[:2]
-    assert first.fatal and second.fatal
-    assert first.text == (
-        f"sqlite differs: '3.1' on b:1, {HERE['sqlite']!r} on a:1; it must be the same on both nodes, or their "
-        "rows could differ"
-    )
+
+
+ADVICE = "install the same wheel of apsw on both, until the cluster runs with 0.10.0 on all members: "
+
+
+@pytest.mark.parametrize("fact", ["sqlite", "architecture", "sqlite build", "sqlite limits", "sqlite settings"])
+@pytest.mark.parametrize(
+    ("ours", "theirs", "refused"),
+    [("3.54", "3.54", False), ("3.54", "", False), ("", "", True), ("3.54", None, True), (None, None, True)],
+    ids=["running", "a newcomer", "a new cluster", "one has 0.9.0", "both have 0.9.0"],
+)
+def test_another_sqlite_is_refused_only_until_the_cluster_has_a_reference(fact, ours, theirs, refused) -> None:
+    here, there = (HERE | ({} if each is None else {REFERENCE: each}) for each in (ours, theirs))
+    (found,) = compared(there | {fact: "other"}, here)
+    assert found.fatal == refused
+    assert found.text.startswith(f"{ADVICE * refused}{fact} differs: 'other' on b:1")
+
+
+def test_other_functions_are_refused_despite_a_reference() -> None:
+    here = HERE | {REFERENCE: "3.54"}
+    assert [each.fatal for each in compared(here | {"functions": "other"}, here)] == [True]
 
 
 @pytest.mark.parametrize(
@@ -74,30 +89,17 @@ def test_a_named_group_refuses_other_names_and_new_nodes_without_one(
     assert len(list(differences(other, hello("here:1", cluster_name_fact(here))))) == len(found), "both say the same"
 
 
-def test_a_sqlite_that_was_built_otherwise_is_refused_with_the_options_that_differ() -> None:
+def test_the_options_in_which_two_builds_differ_are_named() -> None:
     there = HERE["sqlite build"].replace("ENABLE_STAT4 ", "").replace("INDEX_SCAN=1", "INDEX_SCAN=0")
     (found,) = compared({**HERE, "sqlite build": there})
-    assert found == Mismatch(
-        "install the same wheel of apsw on both: SQLite is built differently, "
-        "'COVERING_INDEX_SCAN=0' on b:1, 'COVERING_INDEX_SCAN=1 ENABLE_STAT4' on a:1",
-        fatal=True,
-    )
+    assert found.text.endswith("'COVERING_INDEX_SCAN=0' on b:1, 'COVERING_INDEX_SCAN=1 ENABLE_STAT4' on a:1")
 
 
-def test_another_limit_is_refused_and_one_that_is_unknown_to_the_other_is_not() -> None:
-    there = HERE["sqlite limits"].replace("VARIABLE_NUMBER=32766", "VARIABLE_NUMBER=250000")
-    (found,) = compared({**HERE, "sqlite limits": there})
-    assert found.fatal
-    assert found.text.endswith("limits differ, 'VARIABLE_NUMBER=250000' on b:1, 'VARIABLE_NUMBER=32766' on a:1")
-    assert compared({**HERE, "sqlite limits": f"{HERE['sqlite limits']} PATIENCE=3"}) == []
-
-
-def test_members_whose_functions_set_up_connections_otherwise_are_refused() -> None:
+def test_members_whose_functions_set_up_connections_otherwise_begin_no_cluster() -> None:
     there = HERE["sqlite settings"].replace("case_sensitive_like=0", "case_sensitive_like=1")
     assert compared({**HERE, "sqlite settings": there}) == [
         Mismatch(
-            'use the same OPTIONS["functions"] and wheel of apsw on both: SQLite\'s settings differ, '
-            "'case_sensitive_like=1' on b:1, 'case_sensitive_like=0' on a:1",
+            f"{ADVICE}sqlite settings differs: 'case_sensitive_like=1' on b:1, 'case_sensitive_like=0' on a:1",
             fatal=True,
         )
     ]
@@ -188,7 +190,7 @@ def test_a_refusal_fits_into_the_answer_to_the_other_side() -> None:
     wrong = {name: " ".join(f"{word}x" for word in value.split()) for name, value in HERE.items()}
     here, there = hello(f"a{address}", HERE), hello(f"b{address}", {**wrong, "uses": "localtime sin acos"})
     found = [each for each in differences(here, there) if each.fatal]
-    assert len(found) == 8
+    assert len(found) == 4
     assert max(len(each.text) for each in found) <= 300
 
 
@@ -202,4 +204,4 @@ def test_what_the_cluster_uses_is_told_as_it_is_now() -> None:
 
 def test_another_version_of_sqlite_is_named_before_what_follows_from_it() -> None:
     first, *_ = compared({**HERE, "sqlite": "3.1", "sqlite build": "ANOTHER=1"})
-    assert first.text.startswith("sqlite differs: '3.1' on b:1")
+    assert first.text.startswith(f"{ADVICE}sqlite differs: '3.1' on b:1")

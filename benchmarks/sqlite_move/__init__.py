@@ -1,0 +1,1 @@
+"""The rate of orders while the members have different versions of SQLite."""

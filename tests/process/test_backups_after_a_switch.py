@@ -1,0 +1,68 @@
+"""Backups and the archive when a site gets another SQLite, for which another name of the build stands in."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+
+from tests.support.deadlines import scaled
+
+from .cluster import ROOT
+
+SETTINGS = """
+SECRET_KEY, INSTALLED_APPS = "x" * 50, ["django_raftsqlite"]
+STORAGES = {"backups": {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": "../kept"}}}
+ARCHIVE = {"archive": {"storage": "backups", "interval": 0.1}}
+DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": "db.sqlite3", "OPTIONS": ARCHIVE}}
+"""
+PRELUDE = """
+import django, pathlib
+django.setup()
+from django.core.management import call_command
+from django.db import connection
+from django_raftsqlite.status import node_status
+from tests.process.cluster import wait_until
+def raft(line): call_command("raft", *line.split())
+def sql(text): return connection.cursor().execute(text).fetchall()
+"""
+OLD_SQLITE = """
+from django_raftsqlite.node import host
+from django_raftsqlite.sqlite.replay import digest
+host.sqlite_build, digest.by_key = lambda _: "3.1.4 (abacus, 0)", lambda changeset: changeset[::-1]
+sql("CREATE TABLE t(x)")
+raft("backup --nightly 03:00")
+sql("INSERT INTO t VALUES ('old')")
+"""
+ARCHIVED = "wait_until('all is archived', lambda: node_status()['archive']['behind'] == 0)"
+BACKED_UP = "wait_until('a second backup', lambda: len([*pathlib.Path('../kept').rglob('*.gz.json')]) == 2, 60)"
+
+
+def run(machine, *lines, status=0):
+    machine.mkdir(exist_ok=True)
+    (machine / "conf.py").write_text(SETTINGS)
+    done = subprocess.run(
+        [sys.executable, "-c", "\n".join([PRELUDE, *lines])],
+        cwd=machine,
+        env={**os.environ, "DJANGO_SETTINGS_MODULE": "conf", "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        timeout=scaled(60),
+        check=False,
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def test_a_backup_follows_the_switch_and_until_then_the_error_says_what_to_install(tmp_path):
+    machine, other = tmp_path / "machine", tmp_path / "other"
+    run(machine, OLD_SQLITE, ARCHIVED)
+    assert "run `pip install 'apsw==3.1.4.*'`" in run(other, "raft('restore --noinput')", status=1)
+    shutil.rmtree(other)
+
+    run(machine, "sql('SELECT 1 FROM t')", BACKED_UP, "sql(\"INSERT INTO t VALUES ('new')\")", ARCHIVED)
+    manifests = [json.loads(path.read_text()) for path in (tmp_path / "kept").rglob("*.gz.json")]
+    assert [each["schedule"] for each in manifests] == ["nightly"] * 2
+    assert "[('old',), ('new',)]" in run(other, "raft('restore --noinput')", "print(sql('SELECT x FROM t'))")
