@@ -20,14 +20,14 @@ from django.db.models.functions import Upper
 from django_raftsqlite import exceptions
 from django_raftsqlite.backups.restoring import RestoreFailed, from_file
 from django_raftsqlite.gateway import Gateway
-from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_list, planning
+from django_raftsqlite.postgresql.inverted import catalog, maintenance, narrowing, pending_list
 
 SMALL = [
     (pending_list, "FEW_PENDING", 2),
     (pending_list, "BATCH_ROWS", 25),
     (pending_list, "WRITE_BYTES", 2000),
     (pending_list, "WORN", 1.1),
-    (planning, "SHARE", 100),
+    (narrowing, "SHARE", 100),
     (maintenance, "DELAY_SECONDS", 0.05),
 ]
 """Limits under which a table of a few dozen rows goes through all that a large one does."""

@@ -17,8 +17,7 @@ both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exc
 
 from __future__ import annotations
 
-from types import ModuleType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from . import (
     arrays,
@@ -39,13 +38,16 @@ from . import (
 if TYPE_CHECKING:
     from ...sqlite.determinism.functions import FunctionRegistry
 
-_MODULES: Final[tuple[ModuleType, ...]] = (
-    *(arrays, casts, decimals, json, numbers, quick_regex, regex, text, times),
-    *(collation, search, trigrams, unaccent),
-)
-
 
 def register(registry: FunctionRegistry) -> None:
-    """Register all functions on one connection."""
-    for module in _MODULES:
-        module.register(registry)
+    """Register the modules' FUNCTIONS, AGGREGATES and COLLATIONS on one connection."""
+    for module in (arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent):
+        for (name, count), function in module.FUNCTIONS.items():
+            registry.create_function(name, count, function, deterministic=True)
+    for name, prepared in (("pg1_regex", regex.prepared), ("pg2_regex", quick_regex.prepared)):
+        registry.create_function(name, 3, regex.matcher(prepared, registry.search_seconds), deterministic=True)
+    for name, aggregate in (decimals.AGGREGATES | numbers.AGGREGATES).items():
+        registry.create_window_function(name, 1, aggregate)
+    for module in (arrays, casts, collation, decimals, json):
+        for name, compare in module.COLLATIONS.items():
+            registry.create_collation(name, compare)

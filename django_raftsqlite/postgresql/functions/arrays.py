@@ -16,16 +16,13 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, partial, reduce
 from json.encoder import encode_basestring
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...common.interruptions import raise_if_interruption
 from ...exceptions import DataError
 from . import casts, decimals, times
 from . import json as jsonb
 from .numbers import in_range
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 MAX_DIMENSIONS: Final = 6
 _HALF: Final = 2**63
@@ -310,17 +307,17 @@ def _collate(left: str, right: str) -> int:
     return (one > other) - (one < other)
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions, and the collation `pg1_array`, on one connection."""
-    registry.create_function("pg1_array", 2, canonical, deterministic=True)
-    registry.create_function("pg1_array_from_text", 2, from_text, deterministic=True)
-    registry.create_function("pg1_array_stack", 1, stack, deterministic=True)
-    registry.create_function("pg1_array_text", 2, as_text, deterministic=True)
-    registry.create_function("pg1_array_contains", 2, contains, deterministic=True)
-    registry.create_function("pg1_array_overlap", 2, overlap, deterministic=True)
-    registry.create_function("pg1_array_slice", 3, sliced, deterministic=True)
-    registry.create_function("pg1_array_order", 1, order, deterministic=True)
-    registry.create_function("pg1_array_join", 2, join, deterministic=True)
-    registry.create_function("pg1_array_bits", 2, bits, deterministic=True)
-    registry.create_function("pg1_to_json", 2, to_json, deterministic=True)
-    registry.create_collation("pg1_array", _collate)
+FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
+    ("pg1_array", 2): canonical,
+    ("pg1_array_from_text", 2): from_text,
+    ("pg1_array_stack", 1): stack,
+    ("pg1_array_text", 2): as_text,
+    ("pg1_array_contains", 2): contains,
+    ("pg1_array_overlap", 2): overlap,
+    ("pg1_array_slice", 3): sliced,
+    ("pg1_array_order", 1): order,
+    ("pg1_array_join", 2): join,
+    ("pg1_array_bits", 2): bits,
+    ("pg1_to_json", 2): to_json,
+}
+COLLATIONS: Final = {"pg1_array": _collate}

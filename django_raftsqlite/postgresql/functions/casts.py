@@ -9,14 +9,11 @@ from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...common.interruptions import raise_if_interruption
 from ...exceptions import DataError
 from . import decimals, numbers, times
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 _SPACES: Final = " \t\n\r\v\f"
 _NUMBER: Final = r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,9})?"
@@ -174,10 +171,9 @@ def limited(text: Any, length: int) -> Any:
     return text[:length]
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions on one connection."""
-    create = partial(registry.create_function, deterministic=True)
-    create("pg1_parse", -1, parse)
-    create("pg1_text", -1, write)
-    create("pg1_varchar", 2, limited)
-    registry.create_collation("pg1_inet", _compare_addresses)
+FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
+    ("pg1_parse", -1): parse,
+    ("pg1_text", -1): write,
+    ("pg1_varchar", 2): limited,
+}
+COLLATIONS: Final = {"pg1_inet": _compare_addresses}

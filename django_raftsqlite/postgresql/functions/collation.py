@@ -12,13 +12,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from . import arrays, json
 from .unicode import read_data
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 EN_US: Final = "pg2_en_us"
 """The order of glibc's en_US.UTF-8, in which spaces and punctuation only break ties."""
@@ -190,13 +187,15 @@ def _compare(key: Callable[[str], Any], left: str, right: str) -> int:
     return int(one > other) - int(one < other)
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions and collations on one connection."""
-    registry.create_function(EN_US, 1, en_us, deterministic=True)
-    registry.create_function(f"{EN_US}_text", 1, text_of, deterministic=True)
-    for name, key in ((ICU, icu), (CASELESS, caseless)):
-        registry.create_function(name, 1, key, deterministic=True)
-        registry.create_collation(name, partial(_compare, key))
-    for name, order in CONTAINER_ORDERS.items():
-        registry.create_function(f"{name}_order", 1, order, deterministic=True)
-        registry.create_collation(name, partial(_compare, order))
+FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
+    (EN_US, 1): en_us,
+    (f"{EN_US}_text", 1): text_of,
+    (ICU, 1): icu,
+    (CASELESS, 1): caseless,
+    **{(f"{name}_order", 1): order for name, order in CONTAINER_ORDERS.items()},
+}
+COLLATIONS: Final = {
+    ICU: partial(_compare, icu),
+    CASELESS: partial(_compare, caseless),
+    **{name: partial(_compare, order) for name, order in CONTAINER_ORDERS.items()},
+}

@@ -12,12 +12,9 @@ import math
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_FLOOR, ROUND_HALF_UP, Decimal
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...exceptions import DataError
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 STORED_DIGITS: Final = 15
 """The significant digits that a SQLite float keeps."""
@@ -335,15 +332,15 @@ class _Extreme:
     finalize = value
 
 
-_AGGREGATES: Final[dict[str, Callable[[], Any]]] = {
-    "sum": partial(_Sums, lambda _count, total, _squares: total, squares=False),
-    "avg": partial(_Sums, lambda count, total, _squares: _divide(total, count), squares=False),
-    "var_pop": partial(_Sums, partial(_variance, sample=Decimal(0)), squares=True),
-    "var_samp": partial(_Sums, partial(_variance, sample=Decimal(1)), squares=True),
-    "stddev_pop": partial(_Sums, partial(_stddev, sample=Decimal(0)), squares=True),
-    "stddev_samp": partial(_Sums, partial(_stddev, sample=Decimal(1)), squares=True),
-    "max": partial(_Extreme, 1),
-    "min": partial(_Extreme, -1),
+AGGREGATES: Final[dict[str, Callable[[], Any]]] = {
+    "pg1_decimal_sum": partial(_Sums, lambda _count, total, _squares: total, squares=False),
+    "pg1_decimal_avg": partial(_Sums, lambda count, total, _squares: _divide(total, count), squares=False),
+    "pg1_decimal_var_pop": partial(_Sums, partial(_variance, sample=Decimal(0)), squares=True),
+    "pg1_decimal_var_samp": partial(_Sums, partial(_variance, sample=Decimal(1)), squares=True),
+    "pg1_decimal_stddev_pop": partial(_Sums, partial(_stddev, sample=Decimal(0)), squares=True),
+    "pg1_decimal_stddev_samp": partial(_Sums, partial(_stddev, sample=Decimal(1)), squares=True),
+    "pg1_decimal_max": partial(_Extreme, 1),
+    "pg1_decimal_min": partial(_Extreme, -1),
 }
 
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
@@ -354,12 +351,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_decimal_extreme", -1): _extreme,
     ("pg1_decimal_total", 3): _total,
 }
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions on one connection."""
-    for (name, count), function in FUNCTIONS.items():
-        registry.create_function(name, count, function, deterministic=True)
-    for name, aggregate in _AGGREGATES.items():
-        registry.create_window_function(f"pg1_decimal_{name}", 1, aggregate)
-    registry.create_collation("pg1_decimal", _compare)
+COLLATIONS: Final = {"pg1_decimal": _compare}

@@ -14,12 +14,9 @@ from decimal import Decimal
 from functools import lru_cache
 from itertools import accumulate, repeat
 from json.encoder import encode_basestring as quote
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...exceptions import DataError
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 MAX_DEPTH: Final = 200
 """The deepest nesting of a value. Python's own limit differs between versions, and must never decide."""
@@ -230,14 +227,14 @@ def _collate(left: str, right: str) -> int:
     return (one > other) - (one < other)
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions, and the collation `pg1_json`, on one connection."""
-    registry.create_function("pg1_json", 1, canonical, deterministic=True)
-    registry.create_function("pg1_json_value", 1, by_value, deterministic=True)
-    registry.create_function("pg1_json_text", 1, as_text, deterministic=True)
-    registry.create_function("pg1_json_get", -1, get, deterministic=True)
-    registry.create_function("pg1_json_contains", 2, contains, deterministic=True)
-    registry.create_function("pg1_json_has_keys", 3, has_keys, deterministic=True)
-    registry.create_function("pg1_json_order", 1, order, deterministic=True)
-    registry.create_function("pg1_json_scalar", 2, scalar, deterministic=True)
-    registry.create_collation("pg1_json", _collate)
+FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
+    ("pg1_json", 1): canonical,
+    ("pg1_json_value", 1): by_value,
+    ("pg1_json_text", 1): as_text,
+    ("pg1_json_get", -1): get,
+    ("pg1_json_contains", 2): contains,
+    ("pg1_json_has_keys", 3): has_keys,
+    ("pg1_json_order", 1): order,
+    ("pg1_json_scalar", 2): scalar,
+}
+COLLATIONS: Final = {"pg1_json": _collate}

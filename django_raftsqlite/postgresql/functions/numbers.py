@@ -7,13 +7,10 @@ import operator
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...exceptions import DataError, ProgrammingError
 from . import decimals
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 INTEGER_NAMES: Final = {16: "smallint", 32: "integer", 64: "bigint"}
 """PostgreSQL's integer types by their bits."""
@@ -181,12 +178,9 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_extreme", -1): _extreme,
     ("pg1_too_many_rows", 0): _too_many_rows,
 }
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions on one connection."""
-    for (name, count), function in FUNCTIONS.items():
-        registry.create_function(name, count, function, deterministic=True)
-    for sample, ending in enumerate(("pop", "samp")):
-        registry.create_window_function(f"pg1_var_{ending}", 1, partial(_Spread, sample, root=False))
-        registry.create_window_function(f"pg1_stddev_{ending}", 1, partial(_Spread, sample, root=True))
+AGGREGATES: Final[dict[str, Callable[[], Any]]] = {
+    "pg1_var_pop": partial(_Spread, 0, root=False),
+    "pg1_var_samp": partial(_Spread, 1, root=False),
+    "pg1_stddev_pop": partial(_Spread, 0, root=True),
+    "pg1_stddev_samp": partial(_Spread, 1, root=True),
+}

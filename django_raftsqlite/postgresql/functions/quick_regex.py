@@ -16,16 +16,13 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import accumulate
 from operator import xor
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ...exceptions import DataError
 from ...sqlite.determinism import patterns
 from . import regex
 from .regex import ANY, Ranges
 from .words import WordCache
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 _GAP: Final = f"{ANY}*?"
 _GAPS: Final = {f"{ANY}*": [_GAP], f"{ANY}+": [ANY, _GAP], f"{ANY}+?": [ANY, _GAP]}
@@ -157,8 +154,3 @@ def prepared(pattern: str, ignores_case: int, only_ascii: bool) -> regex.Prepare
             return regex.Prepared(search, translated, quick_length, None if only_ascii else symbol)
     # This words the errors. It also serves back references, which fail above because no group captures.
     return regex.prepared(pattern, ignores_case, only_ascii)
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's function on one connection."""
-    registry.create_function("pg2_regex", 3, regex.matcher(prepared, registry.search_seconds), deterministic=True)

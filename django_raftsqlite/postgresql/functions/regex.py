@@ -10,15 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ...common.interruptions import InternalTimeoutError
 from ...exceptions import DataError, NotSupportedError
 from ...sqlite.determinism import patterns
 from . import unicode
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 Ranges = list[tuple[int, int]]
 
@@ -280,8 +277,3 @@ def matcher(prepare: Callable[[str, int, bool], Prepared], seconds: float) -> Ca
             raise patterns.too_slow(str(pattern), seconds) from None  # nobody would recognize the translation
 
     return matches
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's function on one connection."""
-    registry.create_function("pg1_regex", 3, matcher(prepared, registry.search_seconds), deterministic=True)

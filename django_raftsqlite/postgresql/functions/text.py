@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...exceptions import DataError
 from . import unicode
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 MAX_CHARACTERS: Final = 250_000_000
 """The longest text that a function may build. At four bytes for a character, that is SQLite's limit."""
@@ -83,9 +80,3 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_ord", 1): _strict(lambda text: ord(text[0]) if text else 0),
     ("pg1_chr", 1): lambda code: None if code is None else _chr(code),
 }
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions on one connection."""
-    for (name, count), function in FUNCTIONS.items():
-        registry.create_function(name, count, function, deterministic=True)

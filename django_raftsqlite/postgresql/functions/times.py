@@ -5,13 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from ...exceptions import DataError
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 SECOND: Final = 1_000_000
 DAY: Final = 86_400 * SECOND
@@ -110,9 +107,3 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_duration_part", 3): _duration_part,
     ("pg1_duration_text", 2): _duration_text,
 }
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register this module's functions on one connection."""
-    for (name, count), function in FUNCTIONS.items():
-        registry.create_function(name, count, function, deterministic=True)

@@ -16,14 +16,11 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from functools import lru_cache, partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ...exceptions import OperationalError
 from .unicode import lower
 from .words import LETTER, WordCache, classes, real, strict
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 _WORD: Final = re.compile(f"[A-Za-z0-9{LETTER}]+")
 MAX_SEARCHED_LENGTH: Final = 2000
@@ -106,10 +103,10 @@ def _best_start(shared: list[int], others: list[int], wanted: int) -> tuple[floa
     return best, start
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register the functions on one connection."""
-    registry.create_function("pg1_similarity", 2, strict(similarity), deterministic=True)
-    for name, whole_words in (("pg1_word_similarity", False), ("pg1_strict_word_similarity", True)):
-        function = strict(partial(word_similarity, whole_words=whole_words))
-        for count in (2, 3):
-            registry.create_function(name, count, function, deterministic=True)
+FUNCTIONS: Final = {
+    ("pg1_similarity", 2): strict(similarity),
+    ("pg1_word_similarity", 2): strict(partial(word_similarity, whole_words=False)),
+    ("pg1_word_similarity", 3): strict(partial(word_similarity, whole_words=False)),
+    ("pg1_strict_word_similarity", 2): strict(partial(word_similarity, whole_words=True)),
+    ("pg1_strict_word_similarity", 3): strict(partial(word_similarity, whole_words=True)),
+}

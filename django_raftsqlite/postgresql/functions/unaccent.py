@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import Final
 
 from .unicode import read_data
 from .words import strict
-
-if TYPE_CHECKING:
-    from ...sqlite.determinism.functions import FunctionRegistry
 
 
 @cache
@@ -22,6 +19,4 @@ def unaccent(text: str) -> str:
     return text if text.isascii() else text.translate(_replacements())
 
 
-def register(registry: FunctionRegistry) -> None:
-    """Register the function on one connection."""
-    registry.create_function("pg1_unaccent", 1, strict(unaccent), deterministic=True)
+FUNCTIONS: Final = {("pg1_unaccent", 1): strict(unaccent)}

@@ -13,5 +13,5 @@ The index takes no row locks, and is in no access set or dump. The old build ser
 - ``catalog`` has all that is stored: the stubs, triggers and tables.
 - ``declarations`` turns a model's index into a stub, and ``editor`` derives the triggers from the stubs.
 - ``pending_list`` writes the entries, either for the thread in ``maintenance`` or for the ``commands``.
-- ``lookups`` recognizes a search, ``planning`` chooses its keys, and ``narrowing`` adds the candidates to its query.
+- ``lookups`` recognizes a search, and ``narrowing`` chooses its keys and adds the candidates to its query.
 """

@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.exceptions import DataError
-from django_raftsqlite.postgresql.functions import arrays, json
+from django_raftsqlite.postgresql import functions
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
 ANSWERS: list[tuple[str, Any]] = [
@@ -86,8 +86,7 @@ ANSWERS: list[tuple[str, Any]] = [
 def registry() -> Iterator[FunctionRegistry]:
     with closing(apsw.Connection(":memory:")) as connection:
         found = FunctionRegistry(connection)
-        arrays.register(found)
-        json.register(found)
+        functions.register(found)
         yield found
 
 

@@ -10,13 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..words import real, shortest, strict
 from . import headlines, matching, queries, ranks, vectors
-
-if TYPE_CHECKING:
-    from ....sqlite.determinism.functions import FunctionRegistry
 
 QUERY_FUNCTIONS: Final = ("to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
 
@@ -39,9 +36,4 @@ _FUNCTIONS: Final[dict[str, tuple[int, Callable[..., Any]]]] = {
     "real_shortest": (1, lambda number: shortest(float(number))),
     "real_decimal": (1, lambda number: f"{Decimal(f'{float(number):.6g}'):f}"),
 }
-
-
-def register(registry: FunctionRegistry) -> None:
-    """Register the functions on one connection."""
-    for name, (count, function) in _FUNCTIONS.items():
-        registry.create_function(f"pg1_{name}", count, strict(function), deterministic=True)
+FUNCTIONS: Final = {(f"pg1_{name}", count): strict(function) for name, (count, function) in _FUNCTIONS.items()}
