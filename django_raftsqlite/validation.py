@@ -10,17 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.validation import BaseDatabaseValidation
 
-from .checks import caches as cache_checks
-from .checks import compatibility as compatibility_checks
-from .checks import contrib as contrib_checks
-from .checks import libraries as library_checks
-from .checks import migrations as migration_checks
-from .checks import moving as moving_checks
-from .checks import node as node_checks
-from .checks import search as search_checks
-from .checks import settings as settings_checks
-from .checks import site as site_checks
-from .checks import storages as storage_checks
+from .checks import caches, compatibility, contrib, libraries, migrations, moving, node, settings, site
 from .configuration import TEST, Configuration, configure, find_problems
 from .consistency import reads
 from .node.start.members_file import is_alone
@@ -39,13 +29,13 @@ class DatabaseValidation(BaseDatabaseValidation):
         found = super().check(**kwargs) + check_alias(alias, settings_dict) + check_group(alias, settings_dict)
         configuration = _configured(alias, settings_dict)
         if configuration is not None:
-            found += node_checks.of_backup_key(alias, configuration.node)
+            found += node.of_backup_key(alias, configuration.node)
             readable = _is_readable(configuration)
-            found += compatibility_checks.of_database(self.connection) if readable else ()
-            found += contrib_checks.of_migrations(self.connection, configuration, readable=readable)
-            if readable and not settings_dict.get(TEST) and not migration_checks.before_migrating.get():
+            found += compatibility.of_database(self.connection) if readable else ()
+            found += contrib.of_migrations(self.connection, configuration, readable=readable)
+            if readable and not settings_dict.get(TEST) and not migrations.before_migrating.get():
                 with reads("local"):
-                    found += migration_checks.of_tables(self.connection)
+                    found += migrations.of_tables(self.connection)
         return found
 
 
@@ -62,18 +52,18 @@ def check_settings(
         if alias not in (databases or ()):
             found += check_alias(alias, connections.settings[alias])
     configurations = _configurations()
-    found += settings_checks.of_all(configurations)
-    found += library_checks.of_project(configurations)
-    found += library_checks.of_tracing(configurations)
-    found += moving_checks.of_aliases(configurations)
-    found += moving_checks.of_comparisons(configurations)
-    found += migration_checks.of_skipped(configurations)
-    found += storage_checks.of_storages()
-    found += site_checks.of_migrate(configurations)
-    found += compatibility_checks.of_constraints(configurations)
-    found += compatibility_checks.of_decimals(configurations)
-    found += contrib_checks.of_models(configurations)
-    return [*found, *cache_checks.of_caches(), *site_checks.of_middleware(configurations)]
+    found += settings.of_all(configurations)
+    found += libraries.of_project(configurations)
+    found += libraries.of_tracing(configurations)
+    found += moving.of_aliases(configurations)
+    found += moving.of_comparisons(configurations)
+    found += migrations.of_skipped(configurations)
+    found += site.of_storages()
+    found += site.of_migrate(configurations)
+    found += compatibility.of_constraints(configurations)
+    found += compatibility.of_decimals(configurations)
+    found += contrib.of_models(configurations)
+    return [*found, *caches.of_caches(), *site.of_middleware(configurations)]
 
 
 def check_deployment(
@@ -82,11 +72,11 @@ def check_deployment(
 ) -> Messages:
     """The additional checks of ``manage.py check --deploy``, which ask running nodes."""
     configurations = _configurations()
-    found = [*settings_checks.of_deployment(configurations), *site_checks.of_uploads(configurations)]
+    found = [*settings.of_deployment(configurations), *site.of_uploads(configurations)]
     for alias, configuration in configurations.items():
-        status = node_checks.status_of(configuration.node)
-        if status is not None and not cache_checks.only_caches(alias):
-            found += node_checks.of_backups(alias, status)
+        status = node.status_of(configuration.node)
+        if status is not None and not caches.only_caches(alias):
+            found += node.of_backups(alias, status)
     return found
 
 
@@ -98,22 +88,22 @@ def check_alias(alias: str, settings_dict: dict[str, Any]) -> Messages:
     ]
     configuration = None if found else _configured(alias, settings_dict)
     if configuration is not None:
-        found += settings_checks.of_alias(alias, settings_dict, configuration)
-        found += search_checks.of_stemmer(alias, settings_dict)
+        found += settings.of_alias(alias, settings_dict, configuration)
+        found += contrib.of_stemmer(alias, settings_dict)
     return found
 
 
 def check_group(alias: str, settings_dict: dict[str, Any]) -> Messages:
     """Return the warnings about one alias's running node, or none if no process hosts it."""
     configuration = _configured(alias, settings_dict)
-    status = None if configuration is None else node_checks.status_of(configuration.node)
-    return [] if status is None else list(node_checks.of_group(alias, status))
+    status = None if configuration is None else node.status_of(configuration.node)
+    return [] if status is None else list(node.of_group(alias, status))
 
 
 def _is_readable(configuration: Configuration) -> bool:
     """Return whether a check can read the database without creating it, and without starting a cluster's member."""
-    node = configuration.node
-    return node.name.exists() and (node_checks.status_of(node) is not None or is_alone(node))
+    config = configuration.node
+    return config.name.exists() and (node.status_of(config) is not None or is_alone(config))
 
 
 def _configurations() -> dict[str, Configuration]:

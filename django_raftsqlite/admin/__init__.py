@@ -28,8 +28,8 @@ from ..verdict import Verdict, judge
 from ..web.access import APP, MODEL
 from ..web.access import CHANGE as MAY_ACT
 from ..web.access import VIEW as MAY_LOOK
+from ..web.leaderless import seen_without_a_leader
 from .actions import ACTIONS, Action, ActionFailed, find
-from .leaderless import seen_without_a_leader
 from .picture import Picture, broken, picture
 
 __all__ = ["Raft", "RaftAdmin"]

@@ -7,7 +7,6 @@
 - :mod:`~.ordering`, :mod:`~.transactions` and :mod:`~.restores` keep the cache in step with the site's database.
   If the two are one database, :mod:`~.joined` makes writes part of the caller's transaction.
 - :mod:`~.store` accesses the node, :mod:`~.statements` has the SQL, and :mod:`~.maintenance` removes old entries.
-  :mod:`~.memory` stands in for the node in tests without a database.
 """
 
 from .backend import GroupCache

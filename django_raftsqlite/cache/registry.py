@@ -11,9 +11,8 @@ from ..common.wording import listed
 from ..consistency import before_read
 from ..gateway import Registry, gateway
 from ..gateway.connections import has_node, in_tests
-from .memory import MemoryStore
 from .process import ProcessCache
-from .store import NodeStore, Store, TestDatabaseStore
+from .store import MemoryStore, NodeStore, Store, TestDatabaseStore
 
 
 def process_cache(alias: str) -> ProcessCache:

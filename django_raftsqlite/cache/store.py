@@ -1,17 +1,21 @@
-"""Access to the cache's table on this machine's node."""
+"""Access to the cache's table: on this machine's node, or in memory for a test without a database."""
 
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
+import apsw
+
+from ..common import interruptions
 from ..consistency import AliasUsage
 from ..exceptions import Error, Unavailable
-from ..gateway import LOCAL, Availability, Gateway, uptime
+from ..gateway import LOCAL, Availability, Gateway, Result, from_reader, memory_database, uptime
 from ..gateway.batches import Answer
 from .statements import ENTRIES, Asked
 
@@ -183,3 +187,68 @@ class TestDatabaseStore(NodeStore):
 def _at_wall_time(statements: Sequence[Asked]) -> list[Asked]:
     now = f"({wall_time()})"
     return [(sql.replace("raftsqlite_time()", now), values) for sql, values in statements]
+
+
+class MemoryStore:
+    """An in-memory :class:`Store` for tests, which never touches the site's cache. Any thread may use it."""
+
+    closed = False
+    folder: Path | None = None
+    timeout = 0.0
+    alone = wall_clock = True
+
+    def __init__(self) -> None:
+        self.batches: Batches = self
+        self._lock = threading.Lock()
+        self._connection = memory_database(wall_time)
+
+    def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
+        try:
+            with self._lock:
+                return self._connection.execute(sql, values).fetchall()
+        except apsw.SQLError:  # there is no table yet
+            return []
+
+    def send(self, statements: Sequence[Asked], *, patient: bool = True) -> Future[list[Any]]:  # noqa: ARG002
+        answers: Future[list[Any]] = interruptions.Future()
+        answers.set_result(self.execute(statements))
+        return answers
+
+    def execute(self, statements: Sequence[Asked]) -> list[Any]:
+        answers: list[Any] = []
+        with self._lock:
+            for sql, values in statements:
+                try:
+                    rows = self._connection.execute(sql, values).fetchall()
+                except apsw.Error as error:
+                    answers.append(from_reader(error))
+                    break
+                answers.append(Result(None, rows, self._connection.changes()))
+        return answers
+
+    def time(self) -> int:
+        return wall_time()
+
+    def catch_up(self) -> None:
+        pass
+
+    def read_barrier(self, timeout: float) -> None:
+        pass
+
+    def availability(self) -> Availability:
+        return "leader"
+
+    def on_close(self, callback: Callable[[], object]) -> None:
+        pass
+
+    def wrote(self) -> None:
+        pass
+
+    def has_protocol(self) -> bool:
+        return True
+
+    def awaits_protocol(self) -> bool:
+        return False
+
+    def note(self, what: str, count: int = 1) -> None:
+        pass

@@ -1,8 +1,10 @@
-"""System checks of what the models and migrations take from ``django.contrib.postgres``, which is never imported."""
+"""System checks of what a project takes from ``django.contrib.postgres``, which is never imported."""
 
 from __future__ import annotations
 
+import ast
 import json
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -16,8 +18,10 @@ from django.db.migrations.operations.base import Operation
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Field, Index
 
+from ..assessing import sources
 from ..configuration import Configuration
 from ..configuration.setups import POSTGRESQL_OPTIONS
+from ..sqlite.determinism.stemmer import NO_STEMMER, stemmer_version
 
 _PACKAGE: Final = "django.contrib.postgres."
 _REFUSED: Final = {
@@ -31,6 +35,8 @@ _REFUSED: Final = {
 }
 """For each class that cannot work, what to do instead."""
 _COLLATION_HINT: Final = 'Register the collation on every node, with OPTIONS["functions"]; see docs/functions.md.'
+
+_SEARCHES: Final = ("SearchVector", "SearchQuery", "SearchRank", "SearchHeadline", "__search")
 
 
 def _classes(part: Any) -> Iterator[tuple[str, str]]:
@@ -138,3 +144,46 @@ def of_migrations(connection: Any, configuration: Configuration, *, readable: bo
                 hint=f"Edit the migration. {hint}",
                 id="raftsqlite.E034",
             )
+
+
+def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMessage]:
+    """Warn if a site searches without a stemmer, or stores vectors with another one than PostgreSQL 15 has."""
+    if settings_dict.get("OPTIONS", {}).get("compatibility") != "postgresql":
+        return []
+    from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
+    from ..postgresql.expressions.types import column_field  # noqa: PLC0415
+
+    models = [model for model in apps.get_models() if router.allow_migrate_model(alias, model)]
+    fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]
+    vectors = [str(field) for field in fields if search_type(column_field(field)) == "tsvector"]
+    if stemmer_version() == NO_STEMMER and (use := ", ".join(vectors) or next(_searches(), None)):
+        return [
+            checks.Warning(
+                f"No stemmer is installed, so full-text search raises an error, as for {use}.",
+                hint='Run pip install "snowballstemmer>=2.2,<3" on all machines. Only the configuration "simple" '
+                "works without it.",
+                id="raftsqlite.W066",
+            )
+        ]
+    if not vectors or stemmer_version().startswith("2.2."):
+        return []
+    return [
+        checks.Warning(
+            f"snowballstemmer {stemmer_version()} stems some words differently than PostgreSQL 15, so a search "
+            f"misses them in vectors that were made earlier: {', '.join(vectors)}.",
+            hint='Run pip install "snowballstemmer>=2.2,<3". To keep this version, compute all vectors again, and '
+            "silence this check.",
+            id="raftsqlite.W057",
+        )
+    ]
+
+
+def _searches() -> Iterator[str]:
+    """Yield the places where the project's source calls a search expression or names the lookup ``search``."""
+    files = sources.python_files(sources.project_folders())
+    for source in sources.mentioning(files, re.compile("|".join(_SEARCHES).encode()).search):
+        for node in source.nodes:
+            if isinstance(node, ast.Call | ast.keyword | ast.Constant):
+                name = sources.last_name(node) or getattr(node, "arg", None) or getattr(node, "value", None)
+                if isinstance(name, str) and name.isidentifier() and name.endswith(_SEARCHES):
+                    yield f"{sources.shown(source.path)}:{node.lineno}"

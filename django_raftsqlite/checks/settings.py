@@ -18,10 +18,12 @@ import django
 from django.conf import settings
 from django.core import checks
 
+from ..common.addresses import split_address
 from ..common.interruptions import raise_if_interruption
 from ..common.unhooked import UnhookedConnection
 from ..configuration import Configuration
-from ..configuration.following import followed_by
+from ..configuration.following import FirstGroup, followed_by
+from ..configuration.given import Problem
 from ..exceptions import OperationalError
 from ..node.api import NodeConfig
 from ..node.start import members_file
@@ -32,7 +34,6 @@ from ..sqlite.sql.classify import Kind, classify
 from ..sqlite.sql.pragmas import IGNORED
 from ..web.access import TOKEN_MINIMUM
 from . import certificates
-from .following import wrong_offset
 
 NEWEST_TESTED_DJANGO = (6, 1)
 
@@ -97,6 +98,34 @@ def of_deployment(configurations: Mapping[str, Configuration]) -> Messages:
                 )
     for alias, each in configurations.items():
         yield from certificates.of_privacy(alias, each.node, each.secret_files)
+
+
+def wrong_offset(alias: str, node: NodeConfig) -> Problem | None:
+    """Return a problem if the folder of a follower belongs to a member on this machine that has another port."""
+    first = node.discovery
+    if not isinstance(first, FirstGroup):
+        return None
+    ours, theirs = members_file.read(node.folder), members_file.read(first.config.folder)
+    if ours is None or theirs is None or len(ours.roles) < 2:
+        return None
+    if first.config.address not in theirs.roles:  # the machines have moved, or this one was removed
+        return None
+    members, firsts = ({split_address(address) for address in each.roles} for each in (ours, theirs))
+    host, port = split_address(first.config.address)
+
+    def fitting(offset: int) -> int:
+        return len({(machine, number + offset) for machine, number in firsts} & members)
+
+    best = max((number - port for machine, number in members if machine == host), key=fitting, default=first.offset)
+    if fitting(best) <= fitting(first.offset):
+        return None
+    return Problem(
+        "E003",
+        f'DATABASES["{alias}"]["OPTIONS"]["port_offset"]',
+        f"is {first.offset}, which makes this node {node.address}, but its directory {node.folder} belongs to the "
+        f"member with the port {port + best}.",
+        f'Write "port_offset": {best}.',
+    )
 
 
 def _django_version() -> Messages:

@@ -1,18 +1,23 @@
-"""System checks of the project's other settings that matter once it runs on several machines."""
+"""System checks of the project's other settings: its middleware, its commands and its storages."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import FileSystemStorage
 from django.core.management import get_commands, load_command_class
+from django.db import connections
+from django.utils.module_loading import import_string
 
 from ..common.addresses import is_loopback, split_address
-from ..configuration import Configuration
+from ..configuration import Configuration, configure
+from ..configuration.purposes import may_be_ours
 from ..middleware import SessionConsistencyMiddleware
 from ..node.start.members_file import is_alone
 from .caches import is_a
@@ -20,6 +25,8 @@ from .settings import NETWORK_FILE_SYSTEMS, file_system_of
 
 PACKAGE = "django_raftsqlite"
 IN_A_COOKIE = "django.contrib.sessions.backends.signed_cookies"
+
+LARGE = 10 * 10**9
 
 
 def of_middleware(configurations: Mapping[str, Configuration]) -> Iterator[checks.CheckMessage]:
@@ -72,3 +79,30 @@ def of_uploads(configurations: Mapping[str, Configuration]) -> Iterator[checks.C
             hint='Give STORAGES["default"] a storage that all machines share, such as GroupStorage (docs/files.md).',
             id="raftsqlite.W019",
         )
+
+
+def of_storages() -> Iterator[checks.CheckMessage]:
+    """Report what is wrong with each GroupStorage, without opening a node."""
+    if not may_be_ours(settings.STORAGES):
+        return
+    from ..storage import GroupStorage  # noqa: PLC0415 - only for a project with this storage
+    from ..storage.database import check_alias  # noqa: PLC0415
+
+    for alias, given in settings.STORAGES.items():
+        if not is_a(given.get("BACKEND", ""), GroupStorage):
+            continue
+        try:
+            database = import_string(given["BACKEND"])(**given.get("OPTIONS", {})).database
+            check_alias(database)
+        except (ImproperlyConfigured, TypeError) as error:
+            yield checks.Error(f'STORAGES["{alias}"]: {str(error).removeprefix("STORAGES: ")}', id="raftsqlite.E020")
+            continue
+        size = 0
+        with suppress(ImproperlyConfigured, OSError):  # the checks of DATABASES report these
+            size = configure(database, connections.settings[database]).node.name.stat().st_size
+        if size > LARGE:
+            yield checks.Warning(
+                f'STORAGES["{alias}"] takes {size / 10**9:.1f} GB, all of which each backup and new member copies.',
+                hint="Move the files to S3 or a similar storage: `manage.py raft files export` writes them out.",
+                id="raftsqlite.W030",
+            )

@@ -1,6 +1,6 @@
 """``raft copy``: moves the rows of all models between this backend and PostgreSQL or Django's SQLite backend.
 
-- ``codecs`` converts values between their stored forms, and ``compatible`` adds those of ``"compatibility"``.
+- ``codecs`` converts values between their stored forms.
 - ``engines`` has the SQL for each kind of database.
 - ``tables`` reads, writes and compares the rows of one table.
 - ``plan`` finds each model's table and columns on both sides.

@@ -7,8 +7,13 @@ import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import MAX_PREC, Context, Decimal
+from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
+
+from ..postgresql.containers import element_type, is_array, is_json
+from ..postgresql.functions import arrays, decimals
+from ..postgresql.functions import json as jsonb
 
 Convert = Callable[[Any], Any]
 
@@ -138,3 +143,35 @@ _CODECS = {
     "uuid": Codec(lambda text: UUID(str(text)).hex),
     "jsonb": Codec(None, _store_json, lambda text: [_JSON.decode(text)]),  # the list tells JSON's null from NULL
 }
+
+
+def is_compatible(connection: Any) -> bool:
+    """Return whether a connection has ``OPTIONS["compatibility"] = "postgresql"``."""
+    return getattr(connection, "compatibility", None) == "postgresql"
+
+
+def codec_of(field: Any, connection: Any) -> Codec | None:
+    """Return the codec for one side of a copy, if ``"compatibility"`` gives a field's values another form."""
+    if is_array(field):
+        kind, is_sqlite = element_type(field, connection), connection.vendor == "sqlite"
+        # The common form is PostgreSQL's text, in which an alias without the setting may also hold an array.
+        return Codec(
+            (lambda text: arrays.as_text(text, kind) if text[:1] == "[" else text) if is_sqlite else None,
+            partial(arrays.from_text, element_type=kind) if is_compatible(connection) else None,
+            partial(arrays.from_text, element_type=element_type(field, limits=False)),
+        )
+    if is_json(field):
+        codec = codec_for("jsonb", None)
+        store: Convert = jsonb.canonical
+    elif field.get_internal_type() == "DecimalField" and field.decimal_places is not None:
+        codec = codec_for(f"numeric({field.max_digits},{field.decimal_places})", None)
+        store = partial(_store_rounded, field.decimal_places)
+    else:
+        return None
+    return codec._replace(to_sqlite=store) if is_compatible(connection) else codec
+
+
+def _store_rounded(places: int, value: Decimal) -> float:
+    if not value.is_finite():
+        raise ValueError("SQLite has no such decimal")
+    return decimals.to_sqlite(SQLITE_DIGITS.plus(decimals.rounded(value, places)))

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from django.db import connections
 
 from ..postgresql.containers import is_array
-from .compatible import is_compatible
+from ..postgresql.functions.search.configurations import DEFAULT, configuration
+from .codecs import is_compatible
 from .engines import CopyFailed, Postgresql
 from .plan import POSTGRESQL_NAME_LENGTH, Plan, value_field
 from .tables import Table
-from .vectors import stale_vectors
 
 SETTING = 'OPTIONS["compatibility"] = "postgresql"'
 COLLATION = 'OPTIONS["collation"] = "en_US"'
@@ -42,6 +43,9 @@ WHERE datname = current_database() AND 'a' < 'B'
 """
 """The database's locale, unless it sorts by code points. The versions of PostgreSQL name its column differently."""
 
+_PROBES = {"english": "added", "german": "haeuser", "dutch": "gelopen"}
+"""Words whose stems have changed between releases of Snowball."""
+
 
 def differences(plan: Plan) -> list[str]:
     """Return a note for each kind of thing that will not carry over from PostgreSQL. Raises CopyFailed."""
@@ -69,6 +73,36 @@ def differences(plan: Plan) -> list[str]:
         ]
         notes.append("\n  ".join(lines))
     return [*notes, *stale_vectors(plan)]
+
+
+def stale_vectors(plan: Plan) -> Iterator[str]:
+    """Yield a note if the two sides of a copy search differently, and it has vectors that are not generated."""
+    fields = [
+        old.label(place)
+        for old, new in plan.pairs
+        for place, column in enumerate(old.columns)
+        if old.engine.tables[old.name][column] == "tsvector" and (new.name, column) not in new.engine.generated
+    ]
+    for server in (plan.source, plan.target) if fields else ():
+        if isinstance(server, Postgresql) and (reasons := " and ".join(_search_differences(server))):
+            yield (
+                f"Searches may miss copied rows, because {server.alias} has {reasons}. After the copy, compute these "
+                f"vectors again, as in update(vector=SearchVector(...)): {', '.join(fields)}."
+            )
+
+
+def _search_differences(server: Postgresql) -> Iterator[str]:
+    ((default,),) = server.run("SELECT get_current_ts_config()::text")
+    if default != DEFAULT:
+        yield f"the default search configuration {default}"
+    for (name,) in server.run("SELECT cfgname FROM pg_ts_config WHERE cfgnamespace <> 'pg_catalog'::regnamespace"):
+        yield f"its own search configuration {name}"
+    with suppress(ImportError):  # a site without a stemmer searches for no stems
+        for language, word in _PROBES.items():
+            ((theirs,),) = server.run("SELECT strip(to_tsvector(%s::regconfig, %s))::text", language, word)
+            if theirs.strip("'") not in configuration(language).lexemes(word):
+                yield "another version of the stemmer"
+                return
 
 
 def _order_of_text(source: Postgresql, target: Any) -> Iterator[str]:

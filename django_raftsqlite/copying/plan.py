@@ -11,8 +11,7 @@ from django.db.backends.utils import strip_quotes, truncate_name
 
 from ..migrating.watches import POSITIONS
 from ..postgresql.marker import MARKER
-from .codecs import SEARCH_VECTOR, Codec, codec_for, stored_type
-from .compatible import codec_of, is_compatible
+from .codecs import SEARCH_VECTOR, Codec, codec_for, codec_of, is_compatible, stored_type
 from .engines import CopyFailed, Engine
 from .tables import Table
 

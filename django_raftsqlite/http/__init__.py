@@ -5,8 +5,7 @@ A request goes through these files::
     wsgi, views    the server of ``manage.py raft http``, and the view for a project's ``urls.py``
     api            the routes and their permissions
     pages, users   refuse cross-site requests; authenticate users
-    parsing        parameters, statements and their values
-    units          splits texts into statements; which of them only read
+    parsing        parameters, statements and their values; which statements only read
     statements     which SQL a client may run
     sessions       how new a read must be; session tokens
     workers        the processes in which clients' SQL runs under limits of time and memory
@@ -17,7 +16,7 @@ A request goes through these files::
     answers        encodes results and errors in rqlite's format
     nodes          the state of the node and of its cluster
     addresses      where each member serves the API
-    keys           the keys of a namespace
+    keys           the keys of a namespace, and conditional requests
     copies         downloads and loads the database as a file
 
 ``limits`` has the sizes above which a request is refused.

@@ -29,10 +29,9 @@ from ..sqlite.file.copying import NoSpace
 from .addresses import Advertised, urls_of
 from .answers import OUTAGES, StatementOutcome, encode, encode_in_pieces, explain, logged, result_of
 from .bodies import Body, read_body, read_rest
-from .conditions import refuse_conditions
 from .copies import MAGIC, copy_of, load_file
 from .credentials import NOTHING, Hidden, hidden_columns
-from .keys import answer_key
+from .keys import answer_key, refuse_conditions
 from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
 from .pages import why_foreign

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 from ..gateway import SeenState, SQLiteValue
-from .limits import MOST_LISTS, MOST_STATEMENTS
+from ..sqlite.text import statements, tokens, traits, without_comments
+from .limits import MOST_LISTS, MOST_STATEMENTS, Refused
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _HALF = re.compile("[\ud800-\udfff]")
+
+_READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
+_MARKER = "raftsqlite:"
+"""Marks the SQL comments with which the backend asks the driver for locks. A client's must not pass for one."""
 
 
 class BadRequest(Exception):
@@ -192,3 +197,34 @@ def _blob(text: str) -> bytes | None:
     except ValueError:
         return None
     return found if 2 * len(found) + 3 == len(literal) else None  # fromhex() would take spaces
+
+
+class Unit(NamedTuple):
+    """One SQL text of a request: its statements, their values, and whether they only read."""
+
+    parts: tuple[str, ...]
+    values: Any
+    reads: bool
+    refusal: Refused | None = None
+
+    @property
+    def unbounded(self) -> bool:
+        """Whether the unit may run or return rows without end. Only a transaction can be interrupted."""
+        return self.reads or any(map(is_unbounded, self.parts))
+
+
+def is_unbounded(sql: str) -> bool:
+    """Return whether a statement may run, or return rows, without end."""
+    words = {"SELECT"} if traits(sql).insert else {"SELECT", "RETURNING"}
+    upper = sql.upper()
+    return any(word in upper for word in words) and any(token.text.upper() in words for token in tokens(sql))
+
+
+def units_of(asked: Sequence[ClientStatement]) -> list[Unit]:
+    """Split the client's texts into statements, and leave out empty texts."""
+    found = []
+    for sql, values in asked:
+        parts = tuple(statements(without_comments(sql) if _MARKER in sql else sql))
+        if parts:
+            found.append(Unit(parts, values, all(traits(part).verb in _READS for part in parts)))
+    return found

@@ -16,9 +16,8 @@ from ..sqlite.text import quoted, renamed
 from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_statement, kept, types_of
 from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit
-from .parsing import Options
+from .parsing import Options, Unit
 from .statements import LISTED, OURS, Rules, check_text
-from .units import Unit
 from .workers import Allowed, in_worker
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)

@@ -19,13 +19,12 @@ from ..sqlite.text import traits
 from .answers import OUTAGES, StatementOutcome, Table, Written, encode_rows, logged, types_of
 from .credentials import Hidden, masked, needs_permission
 from .limits import MAX_WAIT_SECONDS, SLOWEST, OverLimit, Refused, Room, overdue, time_limit
-from .parsing import ClientStatement, Options
+from .parsing import ClientStatement, Options, Unit, is_unbounded, units_of
 from .reading import read
 from .rehearsal import Planned, rehearse
 from .scripts import Script
 from .sessions import catch_up
 from .statements import Checked, describe
-from .units import Unit, is_unbounded, units_of
 from .workers import in_worker
 
 _ORPHANS = "PRAGMA foreign_key_check"

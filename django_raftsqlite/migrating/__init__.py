@@ -4,5 +4,5 @@
 - ``stored`` reads the schema, ``declarations`` the model, and ``comparing`` finds their differences.
 - ``dropping``, ``sequences`` and ``skipping`` handle a migration's own SQL, and ``trial`` tries all migrations.
 - ``watches`` keeps the change feed's triggers on the watched tables.
-- ``foreign_keys`` chooses the tables to check at the end. ``advice`` and ``reporting`` tell the person who migrates.
+- ``foreign_keys`` chooses the tables to check at the end. ``advice`` tells the person who migrates.
 """

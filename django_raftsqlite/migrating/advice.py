@@ -1,9 +1,12 @@
-"""Explains the failure of a migration whose SQL was written for PostgreSQL."""
+"""Tells the person who migrates what is kept, dropped or skipped, and why SQL for PostgreSQL has failed."""
 
 from __future__ import annotations
 
 import inspect
+import logging
 import traceback
+from collections.abc import Callable
+from contextvars import ContextVar
 from types import FrameType
 
 import apsw
@@ -28,6 +31,25 @@ In a new migration, write SQL that SQLite understands. If the SQL is meant for P
 _DECLARED = """\
 If a field, index or expression there is PostgreSQL's, set OPTIONS["compatibility"] = "postgresql" for this database.
 `manage.py check` names what django.contrib.postgres cannot do here."""
+
+announcer: ContextVar[Callable[[int, str], None]] = ContextVar(
+    "announcer", default=logging.getLogger("django_raftsqlite.migrations").log
+)
+"""The function that gets each sentence, after its log level."""
+
+
+def inform(text: str) -> None:
+    """Announce something that needs no action."""
+    announcer.get()(logging.INFO, text)
+
+
+def warn(text: str) -> None:
+    """Announce something that nobody has asked for."""
+    announcer.get()(logging.WARNING, text)
+
+
+def warn_of_drop(kind: str, name: str, table: str, reason: str) -> None:
+    warn(f"Dropped the {kind} {name} of {table}, {reason}. If you need it, add it in a later migration.")
 
 
 def is_refusal(error: BaseException) -> bool:

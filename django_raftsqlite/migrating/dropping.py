@@ -10,9 +10,8 @@ from django.db import OperationalError
 
 from ..sqlite.sql.create_table import Clause
 from ..sqlite.text import Token, folded, quoted, without_comments
-from .advice import is_refusal
+from .advice import is_refusal, warn_of_drop
 from .rebuild import rebuild_as
-from .reporting import warn_of_drop
 from .stored import Part, Table, needing, read_table, savepoint
 
 BY_DJANGO = re.compile(r'CREATE (UNIQUE )?INDEX ".*_[0-9a-f]{8}(?:_uniq)?" (?:/\*.*\*/ )?ON "[^"]*" \((.*)\)')

@@ -20,8 +20,7 @@ from django.db.migrations import Migration
 from django.db.models.query import RawModelIterable
 
 from ..sqlite.text import is_blank, outer_tokens, quoted, shortened, tokens, traits, without_comments
-from .advice import OPTION, is_foreign, migration_in
-from .reporting import inform, warn
+from .advice import OPTION, inform, is_foreign, migration_in, warn
 
 _KINDS = {
     "rows": r"INSERT|UPDATE|DELETE|MERGE|TRUNCATE|COPY|WITH",

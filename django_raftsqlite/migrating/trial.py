@@ -27,9 +27,8 @@ from ..configuration.following import ENGINE
 from ..configuration.setups import POSTGRESQL_OPTIONS
 from ..consistency import used_databases
 from ..node.registry import close_node
-from .advice import OPTION, file_of
+from .advice import OPTION, announcer, file_of
 from .comparing.database import compare
-from .reporting import announcer
 from .skipping import Skipped, listed, trial_log
 
 MAX_FAILURES = 5

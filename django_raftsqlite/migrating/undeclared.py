@@ -25,9 +25,9 @@ from ..sqlite.text import (
     traits,
     without_comments,
 )
+from .advice import inform, warn, warn_of_drop
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .rebuild import Participant
-from .reporting import inform, warn, warn_of_drop
 from .stored import Part, Table, after_renaming, needing, read_table, savepoint, views_of, without_parts
 
 KEPT = "/* kept by a migration */"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import mimetypes
 import posixpath
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -18,7 +19,6 @@ from django.utils.http import content_disposition_header, http_date
 from django.views.decorators.http import require_safe
 
 from .backend import group_storage
-from .media_types import media_type
 from .store import CHUNK, Entry, Store, clean_name
 
 logger = logging.getLogger("django_raftsqlite.storage")
@@ -27,6 +27,43 @@ _RANGE = re.compile(r"bytes=([0-9]{0,30})-([0-9]{0,30})", re.IGNORECASE)
 _SAFETY = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
 _PDF_POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 """Safari shows no PDF in a sandbox. A PDF's own scripts run in the browser's viewer, apart from the site."""
+
+_OFFICE = "application/vnd.openxmlformats-officedocument"
+_OPEN_DOCUMENT = "application/vnd.oasis.opendocument"
+_COMMON = {
+    ".apng": "image/apng",
+    ".avif": "image/avif",
+    ".jfif": "image/jpeg",
+    ".jxl": "image/jxl",
+    ".webp": "image/webp",
+    ".flac": "audio/flac",
+    ".m4a": "audio/mp4",
+    ".mka": "audio/matroska",
+    ".oga": "audio/ogg",
+    ".ogg": "audio/ogg",
+    ".weba": "audio/webm",
+    ".m4v": "video/mp4",
+    ".mkv": "video/matroska",
+    ".ogv": "video/ogg",
+    ".wmv": "video/x-ms-wmv",
+    ".otf": "font/otf",
+    ".ttf": "font/ttf",
+    ".woff": "font/woff",
+    ".woff2": "font/woff2",
+    ".ics": "text/calendar",
+    ".md": "text/markdown",
+    ".docx": f"{_OFFICE}.wordprocessingml.document",
+    ".pptx": f"{_OFFICE}.presentationml.presentation",
+    ".xlsx": f"{_OFFICE}.spreadsheetml.sheet",
+    ".odg": f"{_OPEN_DOCUMENT}.graphics",
+    ".odp": f"{_OPEN_DOCUMENT}.presentation",
+    ".ods": f"{_OPEN_DOCUMENT}.spreadsheet",
+    ".odt": f"{_OPEN_DOCUMENT}.text",
+    ".epub": "application/epub+zip",
+    ".geojson": "application/geo+json",
+    ".7z": "application/x-7z-compressed",
+    ".rar": "application/vnd.rar",
+}
 
 
 @transaction.non_atomic_requests
@@ -129,6 +166,16 @@ def _send(request: HttpRequest, store: Store, entry: Entry, kind: str, headers: 
     # Under ASGI, Django would collect all of a plain iterator in memory.
     pieces = _asynchronous(pieces) if hasattr(request, "scope") else pieces
     return StreamingHttpResponse(pieces, status=status, headers=headers)
+
+
+def media_type(name: str) -> str | None:
+    """Return the type for a file's name. A compressed file has none, since browsers must not unpack it.
+
+    Without ``/etc/mime.types``, Python knows only a few types.
+    """
+    # Python takes the name for a URL.
+    guessed, compression = mimetypes.guess_type(f"/{name.replace('?', '_').replace('#', '_')}", strict=False)
+    return None if compression else guessed or _COMMON.get(posixpath.splitext(name)[1].lower())
 
 
 def _range(header: str, size: int) -> tuple[int, int] | None:

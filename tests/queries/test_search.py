@@ -18,7 +18,7 @@ from django.db.models import F, Func, OuterRef, Subquery, Value
 from django.db.models.functions import Cast, Round
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.checks import search as search_checks
+from django_raftsqlite.checks import contrib
 from django_raftsqlite.postgresql.functions.search import configurations, vectors
 from django_raftsqlite.sqlite.determinism import stemmer
 from tests.support import search_comparison
@@ -208,7 +208,7 @@ def test_without_the_stemmer_a_language_names_the_extra_and_simple_works(databas
 
 @pytest.mark.parametrize(("version", "ids"), [("2.2.0", []), ("3.0.1", ["W057"]), ("none", ["W066"])])
 def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypatch, version, ids):
-    monkeypatch.setattr(search_checks, "stemmer_version", lambda: version)
-    found = search_checks.of_stemmer("default", databases.here.settings_dict)
+    monkeypatch.setattr(contrib, "stemmer_version", lambda: version)
+    found = contrib.of_stemmer("default", databases.here.settings_dict)
     assert [(each.id, "Generated.vector" in each.msg) for each in found] == [(f"raftsqlite.{id}", True) for id in ids]
-    assert search_checks.of_stemmer("default", {"OPTIONS": {}}) == []
+    assert contrib.of_stemmer("default", {"OPTIONS": {}}) == []

@@ -17,7 +17,7 @@ from ...locks import lock
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases
-from .sources import archive_beside, key_for, source
+from .scope import archive_beside, key_for, source
 
 MAX_AGE = timedelta(days=2)
 LOCK = "weekly drill"

@@ -3,29 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
+import apsw
 from django.core.management.base import CommandError
 from django.db import DatabaseError
 
+from ...backups.archived_log import UnreachableTarget
+from ...backups.keeping import NoBackup
 from ...backups.manifest import Manifest
 from ...backups.ownership import record_source
+from ...backups.places import PlaceError
 from ...backups.point_in_time import NEWEST, Target, written
-from ...backups.restoring import catch_up, from_fetched
+from ...backups.restoring import Ready, catch_up, from_fetched
+from ...common.encryption import UnusableKey
+from ...common.protocols import KEPT_COUNTERS_SINCE
 from ...exceptions import NotSupportedError
 from ...node.log.archive_keys import require_plain
+from ...node.registry import open_node
+from ...sqlite.determinism.connections import open_for_inspection
+from ...sqlite.file.copying import NoSpace
+from ...sqlite.replay.restoring import keep_counters, read_counters
 from ...storage import GroupStorage
 from ...storage.database import check_alias
 from ...storage.history import group_storages
 from ..context import Context
 from . import uploads
 from .backups import Replacement, progress_for, replace_contents
-from .ids import continue_ids
-from .scope import covered, is_site_wide, names_place, tell_left_out
-from .sources import key_for
+from .scope import covered, is_site_wide, key_for, names_place, tell_left_out
 from .states import ID_LENGTH, State, States
 
 
@@ -130,6 +138,39 @@ def _check_clear(found: Sequence[States]) -> None:
             for each in unclear
         )
         raise CommandError(f"nothing was changed. Run the command again, with one --from for each of these:{reasons}")
+
+
+def continue_ids(states: States, state: State, ready: Ready) -> None:
+    """Let a fetched state's ids continue above all that were given out, or say which ones are unknown.
+
+    Raises the errors of the node, the disk and SQLite.
+    """
+    cluster, status = states.cluster, open_node(ready.config).status()
+    with closing(open_for_inspection(ready.path)) as file, closing(open_for_inspection(ready.config.name)) as live:
+        restored, highest = read_counters(file), read_counters(live)
+
+    def note(connection: apsw.Connection) -> None:
+        highest.update(
+            {name: last for name, last in read_counters(connection).items() if last > highest.get(name, 0)}
+        )
+
+    # The cluster forgets a counter with its table, and in a flush, a load or a recovery. The archive does not.
+    is_own = states.is_own(state.base)
+    is_known, until = is_own and all(highest.get(name, 0) >= last for name, last in restored.items()), state.moment
+    if restored and not (is_known and state.base.lineage == status["lineage"]):
+        with suppress(CommandError, UnreachableTarget, NoBackup, NoSpace, UnusableKey, PlaceError, OSError):
+            until, is_known = states.replay_rest(state, ready.path.parent, note), is_own
+    keep_counters(ready.path, highest)
+    if restored and not is_known:
+        since = f"after {written(until)} are not all known"
+    elif restored and status["protocol"]["used"] < KEPT_COUNTERS_SINCE:
+        since = "while this restore runs are not known until all members are upgraded"
+    else:
+        return
+    cluster.warn(
+        f"Warning: the ids that {cluster.alias} gave out {since}, and may be given out again. Sessions, links and "
+        "other systems that hold such an id would then refer to another row."
+    )
 
 
 def _record(states: States, base: Manifest) -> None:

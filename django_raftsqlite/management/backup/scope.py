@@ -1,12 +1,21 @@
-"""Which clusters ``backup``, ``backups``, ``restore`` and ``drill`` cover, and which ones they leave out."""
+"""What the arguments of the verbs for backups name: the clusters, the places of their backups, and the key."""
 
 from __future__ import annotations
 
+import shlex
+from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import cast
 
 from django.core.management.base import CommandError
 
+from ...backups.manifest import SUFFIX
+from ...backups.places import Folder, Place, storage_place
+from ...common.encryption import KeyFile
 from ...configuration.purposes import only_caches
+from ...node.log.archive_segments import ROOT
+from ...sqlite.file.recognition import explain_non_database
 from ...status import aliases
 from ..context import Context, configuration_of
 from .nightly import archived_aliases
@@ -58,3 +67,58 @@ def tell_left_out(context: Context, verb: str, done: Iterable[str]) -> None:
                 else f"`raft {verb}` covers it if you name no path, storage or database"
             )
             context.command.stderr.write(f"The database {alias} was left out: {how}.", style_func=str)
+
+
+def add_key(parser: ArgumentParser) -> None:
+    def path(text: str) -> str:
+        if not text:  # it may come from a variable that is not set
+            raise ArgumentTypeError("the name of the key's file is empty")
+        if "AGE-SECRET-KEY-" in text.upper():
+            raise ArgumentTypeError("name the key's file, not the key itself")
+        return text
+
+    parser.add_argument(
+        "--key", type=path, metavar="FILE", help="the key of encrypted backups, or a pipe; default: the archive's"
+    )
+
+
+def key_for(context: Context) -> KeyFile:
+    """Return the keys that ``--key`` names, which are read only once, or else those of the settings."""
+    named = context.options.get("key")
+    if named is not None and not isinstance(named, KeyFile):  # all databases of a run share the options
+        named = cast("dict[str, object]", context.options)["key"] = KeyFile(Path(named).absolute()).loaded(once=True)
+    return named or context.config.backup_key
+
+
+def source(context: Context) -> tuple[Place, str | None]:
+    """Return the place that SOURCE or ``--storage`` names, and the file's name (None for the newest).
+
+    Without either, the place is the archive's storage.
+    """
+    named, storage = context.options.get("source"), context.options.get("storage")
+    if storage is not None:
+        return storage_place(storage, context.alias), named
+    if named is None:
+        if context.config.archive is not None:
+            return context.config.archive.open(), None
+        raise CommandError(
+            f'name what to restore: a SOURCE, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
+            f"{context.alias}"
+        )
+    path = Path(named).absolute()
+    if path.is_dir():
+        within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
+        return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None
+    if path.is_file() and not path.with_name(path.name + SUFFIX).exists() and explain_non_database(path) is None:
+        raise CommandError(
+            f"{path} is a SQLite database without a manifest, so `raft backup` did not write it. To replace the "
+            f"cluster's content with it: manage.py raft load {shlex.quote(named)}"
+        )
+    return Folder(path.parent), path.name
+
+
+def archive_beside(context: Context, place: Place) -> Place | None:
+    """Return the backups' own place if it has an archive, and otherwise the archive of the settings, if any."""
+    if ROOT in place.folders():
+        return place
+    return None if context.config.archive is None else context.config.archive.open()

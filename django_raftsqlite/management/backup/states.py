@@ -27,7 +27,7 @@ from ...node.registry import hosted_status, open_node
 from ...node.status_types import NodeStatus
 from ..context import Context
 from .backups import owner_for, progress_for
-from .sources import archive_beside, key_for, source
+from .scope import archive_beside, key_for, source
 
 ID_LENGTH = 8
 """How many digits of a backup's origin are shown for ``--from``."""

@@ -25,8 +25,7 @@ from ...errors import CommitOutcomeUnknown, HostLost, LeaseTimeout, LockTimeout,
 from ...gateway import gateway
 from ...gateway.connections import fenced, has_node
 from ...locks import Held, lock
-from ...migrating.advice import advice_for
-from ...migrating.reporting import announcer
+from ...migrating.advice import advice_for, announcer
 from ...migrating.skipping import skipped_in
 from ...postgresql.marker import look_up, stored_compatibility
 from ...statistics import analyze

@@ -20,6 +20,7 @@ from django.db import connections
 from django.utils.autoreload import get_child_arguments
 from django.utils.termcolors import colorize
 
+from ...assessing.sources import shown
 from ...common.clock import monotonic
 from ...common.wording import escape_unencodable
 from ...configuration import configure
@@ -163,12 +164,12 @@ class Command(BaseCommand):
         )
 
     def _changed(self, path: Path, supervisor: Supervisor) -> None:
-        self._announce(f"{_shown(path)} changed")
+        self._announce(f"{shown(path)} changed")
         supervisor.roll()
 
     def _print_addresses(self, nodes: tuple[PlannedNode, ...], *, reachable: bool) -> None:
         rows = [("node", "pages", "raft", "data")]
-        rows += [(node.name, node.url, " ".join(node.addresses.values()), _shown(node.folder)) for node in nodes]
+        rows += [(node.name, node.url, " ".join(node.addresses.values()), shown(node.folder)) for node in nodes]
         for number, line in enumerate(table(rows)):
             colour = COLOURS[(number - 1) % len(COLOURS)] if number else None
             self.stdout.write(self._coloured(line, colour))
@@ -194,10 +195,6 @@ class Command(BaseCommand):
         if not self._colour or (colour is None and not bold):
             return text
         return colorize(text, opts=("bold",) if bold else (), **({"fg": colour} if colour else {}))
-
-
-def _shown(path: Path) -> str:
-    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 def _settings_of(node: PlannedNode, alias: str) -> dict[str, Any]:

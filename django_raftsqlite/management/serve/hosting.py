@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import connections
 
-from ...checks.following import wrong_offset
+from ...checks.settings import wrong_offset
 from ...common.clock import monotonic
 from ...configuration import configure
 from ...configuration.following import followed_by

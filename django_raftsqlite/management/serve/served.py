@@ -6,13 +6,17 @@ import math
 import signal
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
+from django.db import OperationalError
+
 from ...common.clock import monotonic
+from ...node.telemetry.releases import installed_release, is_outdated
+from ...status import aliases, has_leader, node_status
 from ..processes.child import Child, Service, ServiceChild, describe_exit
 from ..processes.children import Children
 from ..processes.process_group import stop_listening
-from .release_check import STARTING
 
 GRACE_SECONDS = 60.0
 """Seconds in which a child has to end, by default."""
@@ -37,6 +41,10 @@ RECOVERED_SECONDS = 60.0
 FIRST_ATTEMPT_SECONDS = 10.0
 MAX_RETRY_SECONDS = 3600.0
 """The pause after a failed backup doubles from FIRST_ATTEMPT_SECONDS up to this limit."""
+
+STARTING = "the node has not heard from its cluster yet"
+START_SECONDS = 10.0
+"""The time after which a machine that hears no other member starts its children anyway, so that it serves reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +79,28 @@ class _Reload:
     stay_up: float = STAY_UP_SECONDS
     old_web_seen: float = -math.inf
     port_tried: bool = False
+
+
+class ReleaseCheck:
+    """Keeps a machine that has missed a deploy from serving its old code. Belongs to one thread."""
+
+    def __init__(self) -> None:
+        self._wait_until = monotonic() + START_SECONDS
+        self._outdated = False
+
+    def obstacle(self) -> str | None:
+        """Return why the children must not run now, or None if they may."""
+        if (release := installed_release()) is None:
+            return None
+        with suppress(OperationalError):  # Hosting deals with a node that does not answer
+            status = node_status(aliases()[0])
+            heard = has_leader(status) and all(m["heard"] is not None for m in status["members"] if m["reachable"])
+            self._outdated = is_outdated(release, status) or (self._outdated and not heard)
+            if heard and status["ready"]:
+                self._wait_until = 0.0
+        if self._outdated:
+            return "this machine has missed a deploy: run deploy.sh"
+        return STARTING if monotonic() < self._wait_until else None
 
 
 class Services:

@@ -9,8 +9,7 @@ from ...backups.times import parse_duration
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_storage
 from ..backup.drills import MAX_AGE, drill, has_nothing_to_restore
-from ..backup.scope import covered, for_each, tell_left_out
-from ..backup.sources import add_key
+from ..backup.scope import add_key, covered, for_each, tell_left_out
 from ..context import Context
 
 

@@ -18,8 +18,7 @@ from ...sqlite.determinism.connections import open_for_inspection
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup.backups import add_replacing, add_storage, backup_errors, moment, progress_for
 from ..backup.restoring import check_origins, restore
-from ..backup.scope import covered, names_place, tell_left_out, with_data
-from ..backup.sources import add_key
+from ..backup.scope import add_key, covered, names_place, tell_left_out, with_data
 from ..backup.states import States
 from ..context import Context
 

@@ -38,8 +38,7 @@ from ..processes.child import Service
 from ..serve.control import ControlFile, pause_running, reload_running, running_state
 from ..serve.fingerprint import differences, fingerprint
 from ..serve.hosting import POLL_SECONDS, Hosting
-from ..serve.release_check import ReleaseCheck
-from ..serve.served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, Services
+from ..serve.served import GRACE_SECONDS, RESTART, WEB, Backup, Outcome, ReleaseCheck, Services
 
 MOST_WORKERS = 256
 RELOAD_TIMEOUT_SECONDS = 3600.0

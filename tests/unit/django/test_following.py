@@ -9,7 +9,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.test import override_settings
 
-from django_raftsqlite.checks.following import wrong_offset
+from django_raftsqlite.checks.settings import wrong_offset
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.following import initial_members_of, with_followers
 from django_raftsqlite.verdict import judge

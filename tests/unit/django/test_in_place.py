@@ -12,8 +12,8 @@ from django.db.models import Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
+from django_raftsqlite.migrating.advice import announcer
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
-from django_raftsqlite.migrating.reporting import announcer
 
 pytestmark = pytest.mark.setups("postgresql", "sqlite")
 

@@ -12,7 +12,7 @@ from django.db.utils import ConnectionHandler
 from django.test import override_settings
 
 from django_raftsqlite.assessing import sources
-from django_raftsqlite.checks import moving, search
+from django_raftsqlite.checks import contrib, moving
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.configuration.setups import postgresql_setup, sqlite_setup
 
@@ -167,8 +167,8 @@ def test_the_project_is_the_folder_of_manage_py_and_never_an_installed_package(t
 def test_a_missing_stemmer_is_named_if_the_site_searches(write, monkeypatch, code, is_named):
     write("shop/views.py", code)
     settings = {"OPTIONS": {"compatibility": "postgresql"}}
-    monkeypatch.setattr(search, "stemmer_version", lambda: "none")
-    found = [(each.id, "shop/views.py:1" in each.msg) for each in search.of_stemmer("default", settings)]
+    monkeypatch.setattr(contrib, "stemmer_version", lambda: "none")
+    found = [(each.id, "shop/views.py:1" in each.msg) for each in contrib.of_stemmer("default", settings)]
     assert found == [("raftsqlite.W066", True)] * is_named
-    monkeypatch.setattr(search, "stemmer_version", lambda: "2.2.0")
-    assert search.of_stemmer("default", settings) == []
+    monkeypatch.setattr(contrib, "stemmer_version", lambda: "2.2.0")
+    assert contrib.of_stemmer("default", settings) == []

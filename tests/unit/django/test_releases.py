@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.management.serve import release_check
+from django_raftsqlite.management.serve import served
 from django_raftsqlite.node.telemetry.releases import RELEASE_FILE
 
 
@@ -15,7 +15,7 @@ def obstacle(tmp_path, monkeypatch):
     "2 b" is the finished second deploy of b, and "2 b a" a machine that has got b since the second deploy of a.
     """
     monkeypatch.setenv(RELEASE_FILE, str(tmp_path / "release"))
-    check = release_check.ReleaseCheck()
+    check = served.ReleaseCheck()
 
     def ask(own, *others):
         (tmp_path / "release").write_text(own + own[1:])
@@ -24,7 +24,7 @@ def obstacle(tmp_path, monkeypatch):
         ]
         members = [{"reachable": True, "heard": 0.1, "release": each} for each in releases]
         status = {"leader": "other" if others else None, "ready": bool(others), "members": members}
-        monkeypatch.setattr(release_check, "node_status", lambda _alias: status)
+        monkeypatch.setattr(served, "node_status", lambda _alias: status)
         return check.obstacle()
 
     return ask
@@ -39,7 +39,7 @@ def test_a_machine_serves_unless_a_later_deploy_has_brought_other_code(obstacle,
 
 
 def test_a_machine_that_missed_a_deploy_serves_nothing_until_it_has_the_release(obstacle):
-    assert obstacle("1 a") == release_check.STARTING
+    assert obstacle("1 a") == served.STARTING
     assert "missed a deploy" in obstacle("1 a", "2 b")
     assert "missed a deploy" in obstacle("1 a"), "losing the connection changes nothing"
     assert "missed a deploy" in obstacle("1 a", "2 c b"), "nor does an unfinished deploy on the others"
@@ -47,6 +47,6 @@ def test_a_machine_that_missed_a_deploy_serves_nothing_until_it_has_the_release(
 
 
 def test_a_machine_that_hears_no_member_serves_after_a_while(obstacle, monkeypatch):
-    later = release_check.monotonic() + release_check.START_SECONDS
-    monkeypatch.setattr(release_check, "monotonic", lambda: later)
+    later = served.monotonic() + served.START_SECONDS
+    monkeypatch.setattr(served, "monotonic", lambda: later)
     assert obstacle("1 a") is None

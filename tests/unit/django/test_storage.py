@@ -477,7 +477,7 @@ def test_the_checks_report_wrong_options_and_too_many_files(storage, monkeypatch
         return [message.id for message in check_settings() if "STORAGES" in message.msg]
 
     assert found() == []
-    monkeypatch.setattr("django_raftsqlite.checks.storages.LARGE", 0)
+    monkeypatch.setattr("django_raftsqlite.checks.site.LARGE", 0)
     assert found() == ["raftsqlite.W030"]
     for options in ({"database": "nowhere"}, {"location": "/srv/media"}):
         wrong = {"BACKEND": "django_raftsqlite.storage.GroupStorage", "OPTIONS": options}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.http.conditions import Conditions
+from django_raftsqlite.http.keys import Conditions
 from tests.support.http_client import Client
 
 
