@@ -221,7 +221,7 @@ ORDER = {
     ],
     "management": [
         "processes",
-        "arguments context guard members overview planner text",
+        "arguments context guard members planner text",
         *("backup", "serve", "local", "init", "deploy_steps", "verbs", "commands"),
     ],
 }

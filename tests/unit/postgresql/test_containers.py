@@ -12,6 +12,7 @@ import pytest
 
 from django_raftsqlite.exceptions import DataError
 from django_raftsqlite.postgresql import functions
+from django_raftsqlite.postgresql.functions import arrays, json
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
 ANSWERS: list[tuple[str, Any]] = [
@@ -99,7 +100,7 @@ def test_an_answer_never_changes(registry: FunctionRegistry, sql: str, answer: A
         assert registry.execute(f"SELECT {sql}").get == answer
 
 
-def test_every_function_has_an_answer(registry: FunctionRegistry) -> None:
-    assert {name for name, _ in registry.names} == {
+def test_every_function_has_an_answer() -> None:
+    assert {name for name, _ in arrays.FUNCTIONS | json.FUNCTIONS} | {*arrays.COLLATIONS, *json.COLLATIONS} == {
         name for sql, _ in ANSWERS for name in re.findall(r"pg1_\w+", sql)
     }

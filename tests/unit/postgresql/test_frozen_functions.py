@@ -8,7 +8,8 @@ from pathlib import Path
 import apsw
 import pytest
 
-from django_raftsqlite.postgresql.functions import casts, decimals, everyday, numbers, quick_regex, regex, text, times
+from django_raftsqlite.postgresql import functions
+from django_raftsqlite.postgresql.functions import arrays, collation, everyday, search, trigrams, unaccent
 from django_raftsqlite.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
@@ -36,8 +37,8 @@ AGGREGATES = {
 def registry():
     with closing(apsw.Connection(":memory:")) as connection:
         made = FunctionRegistry(connection)
-        for module in (casts, decimals, everyday, numbers, quick_regex, regex, text, times):
-            module.register(made)
+        functions.register(made)
+        everyday.register(made)
         yield made
 
 
@@ -63,5 +64,6 @@ def test_each_aggregate_keeps_its_answer(registry, name):
 
 
 def test_no_function_lacks_a_frozen_answer(registry):
-    collations = {"pg1_inet"}
-    assert {name for name, _ in registry.names} - collations == {name for name, _, _ in FROZEN} | set(AGGREGATES)
+    modules = (arrays, collation, functions.json, search, trigrams, unaccent)  # other tests hold their answers
+    others = {name for module in modules for name, _ in module.FUNCTIONS} | {"pg1_inet", *collation.COLLATIONS}
+    assert {name for name, _ in registry.names} - others == {name for name, _, _ in FROZEN} | set(AGGREGATES)

@@ -7,13 +7,11 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-import apsw
 import pytest
 
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.postgresql.functions import search, trigrams, unaccent
 from django_raftsqlite.postgresql.functions.search import configurations, headlines, parser, queries, ranks, vectors
-from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.determinism.stemmer import stemmer_version
 from tests.support import search_comparison
 from tests.support.search_comparison import KINDS, differences, local_connection, our_answer, same
@@ -32,11 +30,8 @@ def test_each_function_keeps_its_frozen_answers():
 
 
 def test_each_function_has_frozen_answers_and_returns_null_for_null():
-    with closing(apsw.Connection(":memory:")) as connection:
-        registry = FunctionRegistry(connection)
-        for module in (search, trigrams, unaccent):
-            module.register(registry)
-        for name, count in registry.names:
+    with closing(local_connection()) as connection:
+        for name, count in search.FUNCTIONS | trigrams.FUNCTIONS | unaccent.FUNCTIONS:
             assert any(f"{name}(" in sql for sql, _, _ in FROZEN), name
             assert connection.execute(f"SELECT {name}({'1, ' * (count - 1)}NULL) IS NULL").get
 
