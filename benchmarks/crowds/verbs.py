@@ -163,6 +163,7 @@ def stand_by(name: str) -> list[Outcome]:
 
 finish = _over.set
 VERBS: dict[str, Callable[..., Any]] = {
+    "open": lambda: connection.ensure_connection(),  # noqa: PLW0108 - each thread has its own
     "end": finish,
     "scenes": lambda: {name: scene.on_postgresql for name, scene in SCENES.items()},
     **{verb.__name__: verb for verb in (fill, reset, sold, prepare, start, keep_ordering, offer, stand_by)},
