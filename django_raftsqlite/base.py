@@ -41,7 +41,7 @@ from .operations import DatabaseOperations
 from .retrying import check_statement
 from .schema import DatabaseSchemaEditor
 from .sqlite import forking
-from .sqlite.text import MAX_CACHED_LENGTH
+from .sqlite.text import cached_if_short
 from .validation import DatabaseValidation
 
 __all__ = ["CursorWrapper", "Database", "DatabaseWrapper", "driver_style"]
@@ -325,13 +325,9 @@ def _forget_in_child() -> None:
 os.register_at_fork(after_in_child=_forget_in_child)
 
 
+@cached_if_short(2048)
 def _qmark(query: str) -> str:
     """Convert the "format" style to "qmark". A short result is cached, since the ORM repeats its queries."""
-    return _kept_qmark(query) if len(query) <= MAX_CACHED_LENGTH else _kept_qmark.__wrapped__(query)
-
-
-@lru_cache(maxsize=2048)
-def _kept_qmark(query: str) -> str:
     return FORMAT_QMARK_REGEX.sub("?", query).replace("%%", "%")
 
 

@@ -6,14 +6,14 @@ places where SQLite does not ask an authorizer: implicit join conditions, and `R
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import pairwise, takewhile
 
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
-from ..sqlite.text import Token, quoted, tokens, traits, without_comments
+from ..sqlite.text import Token, outer_tokens, quoted, tokens, traits, without_comments
 from .limits import Refused
 
 Hidden = frozenset[tuple[str, str]]
@@ -91,14 +91,14 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
     if not traits(sql).dml or "RETURNING" not in sql.upper() or named_table(sql, hidden) is None:
         return sql
     sql = without_comments(sql)
-    outer = list(_outermost(sql))
-    words = [token.text.upper() for token, _ in outer]
+    outer = list(outer_tokens(sql))
+    words = [token.text.upper() for _, token in outer]
     if "RETURNING" not in words:
         return sql
     first = words.index("RETURNING")
     last = next((n for n in range(first, len(words)) if words[n] in {"ORDER", "LIMIT", ";"}), None)
-    begin, end = outer[first][1] + len("RETURNING"), len(sql) if last is None else outer[last][1]
-    commas = [place for token, place in outer[first:last] if token.text == ","]
+    begin, end = outer[first][0] + len("RETURNING"), len(sql) if last is None else outer[last][0]
+    commas = [place for place, token in outer[first:last] if token.text == ","]
     table = quoted(_target(outer, words, traits(sql).verb))
 
     def values_of(value: str) -> list[str]:
@@ -117,21 +117,10 @@ def masked(sql: str, hidden: Hidden, describe: Callable[[str], tuple[list[str] |
     return f"{sql[:begin]} {','.join(values)} {sql[end:]}"
 
 
-def _outermost(sql: str) -> Iterator[tuple[Token, int]]:
-    """Yield the tokens outside of parentheses, with their offsets in a text that has no comments."""
-    depth = end = 0
-    for token in tokens(sql):
-        start = sql.index(token.text, end)
-        end = start + len(token.text)
-        depth += (token.text == "(") - (token.text == ")")
-        if depth == 0:
-            yield token, start
-
-
-def _target(outer: list[tuple[Token, int]], words: list[str], verb: str) -> str:
+def _target(outer: list[tuple[int, Token]], words: list[str], verb: str) -> str:
     """Return the name of the table that a write changes, or an empty text if the statement is malformed."""
     keyword = {"UPDATE": "UPDATE", "DELETE": "FROM"}.get(verb, "INTO")
     place = words.index(keyword) + 1 if keyword in words else len(words)
     place += 2 * (words[place : place + 1] == ["OR"])
     place += 2 * (words[place + 1 : place + 2] == ["."])
-    return outer[place][0].name if place < len(outer) else ""
+    return outer[place][1].name if place < len(outer) else ""

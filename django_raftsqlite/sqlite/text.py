@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from functools import lru_cache
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache, wraps
 from itertools import dropwhile, islice
 from string import ascii_uppercase
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import apsw
+
+T = TypeVar("T")
 
 # Each repetition of a regex group costs a hundred bytes, so a group consumes all the text between two quotes at once.
 _TOKEN = re.compile(
@@ -79,6 +81,16 @@ class Traits(NamedTuple):
         return self.verb in {"INSERT", "REPLACE"}
 
 
+def cached_if_short(most: int) -> Callable[[Callable[[str], T]], Callable[[str], T]]:
+    """Cache a function's results for the ``most`` recent SQL texts that are within :data:`MAX_CACHED_LENGTH`."""
+
+    def decorate(function: Callable[[str], T]) -> Callable[[str], T]:
+        cached = lru_cache(most)(function)
+        return wraps(function)(lambda sql: cached(sql) if len(sql) <= MAX_CACHED_LENGTH else function(sql))
+
+    return decorate
+
+
 def tokens(sql: str) -> Iterator[Token]:
     """Yield the tokens of ``sql`` as SQLite splits them, without white space and comments.
 
@@ -118,13 +130,9 @@ def names(sql: str) -> frozenset[str]:
     return frozenset(folded(token.name) for token in tokens(sql) if token.kind != "other")
 
 
+@cached_if_short(2048)
 def target_table(sql: str) -> str:
     """Return the table that an INSERT, UPDATE or DELETE names, in lower case."""
-    return _target_table(sql) if len(sql) <= MAX_CACHED_LENGTH else _target_table.__wrapped__(sql)
-
-
-@lru_cache(maxsize=2048)
-def _target_table(sql: str) -> str:
     from_verb = dropwhile(lambda token: token.text.upper() not in DML, (token for _, token in outer_tokens(sql)))
     words = [*islice(from_verb, 1, 7), *[Token("other", "")] * 6]
     place = 2 if words[0].text.upper() == "OR" else 0
@@ -172,37 +180,19 @@ def renamed(sql: str, new_names: Mapping[str, str]) -> str:
     return "".join(parts)
 
 
+@cached_if_short(2048)
 def traits(sql: str) -> Traits:
-    """Return the traits of one statement, from a cache unless the text is very long."""
-    return _kept_traits(sql) if len(sql) <= MAX_CACHED_LENGTH else _traits(sql)
-
-
-def _traits(sql: str) -> Traits:
+    """Return the traits of one statement."""
     verb, upper = _verb(sql), sql.upper()
     # REPLACE is not a reserved word, so after WITH it may also be the name of a common table expression.
     return Traits(verb, verb not in DML or "RETURNING" in upper or (verb == "REPLACE" and "WITH" in upper))
 
 
-_kept_traits = lru_cache(maxsize=2048)(_traits)
-
-
 def _verb(sql: str) -> str:
-    remaining = tokens(sql)
-    first = next((token for token in remaining if token.text != ";"), None)
-    if first is None:
-        return ""
-    verb = first.text.upper()
+    verb = next((token.text.upper() for token in tokens(sql) if token.text != ";"), "")
     if verb != "WITH":
         return verb
-    depth = 0
-    for token in remaining:
-        if token.text == "(":
-            depth += 1
-        elif token.text == ")":
-            depth -= 1
-        elif depth == 0 and token.kind == "word" and token.text.upper() in QUERIES:
-            return token.text.upper()
-    return verb
+    return next((token.text.upper() for _, token in outer_tokens(sql) if token.text.upper() in QUERIES), verb)
 
 
 def quoted(name: str) -> str:

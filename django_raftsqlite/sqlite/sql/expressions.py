@@ -7,10 +7,9 @@ enters the log.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any, Final
 
-from ..text import MAX_CACHED_LENGTH, Token, tokens
+from ..text import Token, cached_if_short, tokens
 
 _OPERATORS: Final = frozenset({"glob", "like"})
 SEARCHING: Final = _OPERATORS | {"instr", "json_patch", "jsonb_patch", "ltrim", "rtrim", "trim", "unhex"}
@@ -34,16 +33,13 @@ def any_long(parameters: Any) -> bool:
     return any(isinstance(value, str | bytes) and len(value) > _LONG for value in values)
 
 
+@cached_if_short(1024)
 def is_bounded(sql: str) -> bool:
     """Return whether the built-in functions in a statement have a limited cost in time and memory.
 
     Each search, such as LIKE or `instr()`, must look for a parameter or a short literal. Functions that enlarge their
     argument, such as `hex()`, must not be nested deeply.
     """
-    return _kept_is_bounded(sql) if len(sql) <= MAX_CACHED_LENGTH else _is_bounded(sql)
-
-
-def _is_bounded(sql: str) -> bool:
     words = [_END, *tokens(sql), _END, _END, _END]
     calls: list[str] = []  # the name before each open parenthesis
     for place, word in enumerate(words):
@@ -57,9 +53,6 @@ def _is_bounded(sql: str) -> bool:
         if searches and not _is_short(words[place + 1 : place + 4]):
             return False
     return True
-
-
-_kept_is_bounded = lru_cache(maxsize=1024)(_is_bounded)
 
 
 def _is_short(words: list[Token]) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
-from functools import lru_cache
 from itertools import islice
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
@@ -13,7 +12,7 @@ from urllib.parse import quote, unquote
 import apsw
 
 from ..entry import Parameters, Row
-from ..text import MAX_CACHED_LENGTH, Token, folded, outer_tokens, quoted
+from ..text import Token, cached_if_short, folded, outer_tokens, quoted
 from .classify import markers
 
 _ROOT_PAGES = (
@@ -70,13 +69,9 @@ def split_key(columns: Mapping[str, Sequence[str]], values: Row) -> list[tuple[s
     return [(alias, key) for alias, key in keys if None not in key]
 
 
+@cached_if_short(256)
 def parse_locking_select(sql: str) -> LockingSelect | None:
     """Divide a SELECT with the marker. Return None if it combines rows, or if the marker is in a subquery."""
-    return _parse(sql) if len(sql) <= MAX_CACHED_LENGTH else _parse.__wrapped__(sql)
-
-
-@lru_cache(maxsize=256)
-def _parse(sql: str) -> LockingSelect | None:
     outer = [(start, token) for start, token in outer_tokens(sql) if token.text != ";"]
     words = {token.text.upper(): start for start, token in reversed(outer) if token.kind == "word"}
     last = outer[-1][0] + len(outer[-1][1].text)
