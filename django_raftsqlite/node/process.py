@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from ..common.clock import boottime, monotonic
 from ..exceptions import HostLost, OperationalError, Unavailable
@@ -43,6 +43,8 @@ from .status_types import NodeStatus
 from .telemetry import tracing
 from .telemetry.clocks import LogTime, uptime
 from .watcher import WriteLockWatcher
+
+T = TypeVar("T")
 
 LOST = "the write was committed, but its rows (over 64 KiB) were lost with the leader that first sent it"
 FOLLOW_INTERVAL_MS = 250
@@ -108,6 +110,9 @@ class ProcessNode:
         Raises OperationalError if the node cannot be opened, and Unavailable if the deadline passes first.
         """
         return self._backends.current(deadline)
+
+    def _call(self, call: Callable[[Backend, float], T], timeout: float) -> T:
+        return self._backends.call_idempotent(call, monotonic() + timeout)
 
     def submit(
         self,
@@ -210,9 +215,7 @@ class ProcessNode:
             pass  # the host has ended, or its release lacks this call; the read itself checks again
 
     def read_barrier(self, *, timeout: float) -> None:
-        self._backends.call_idempotent(
-            lambda backend, left: backend.read_barrier(timeout=left), monotonic() + timeout
-        )
+        self._call(lambda backend, left: backend.read_barrier(timeout=left), timeout)
 
     def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
         if self._lease_page.is_current(may_lag=may_lag):
@@ -224,7 +227,7 @@ class ProcessNode:
             key, host_time = backend.leasing_barrier(timeout=left)
             return key, host_time - before
 
-        self._lease_page.trust(*self._backends.call_idempotent(ask, monotonic() + timeout))
+        self._lease_page.trust(*self._call(ask, timeout))
         self._backends.note("current_by_leader")
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
@@ -234,24 +237,15 @@ class ProcessNode:
         """
         now = boottime()
         if now - self._as_of > limit * REFRESH_SHARE:
-            deadline = monotonic() + timeout
-            age = self._backends.call_idempotent(
-                lambda backend, left: backend.staleness(limit, timeout=left), deadline
-            )
+            age = self._call(lambda backend, left: backend.staleness(limit, timeout=left), timeout)
             self._as_of = max(self._as_of, now - age)
 
     def reach(self, lineage: bytes, version: int, *, timeout: float) -> bool:
-        deadline = monotonic() + timeout
-        return self._backends.call_idempotent(
-            lambda backend, left: backend.reach(lineage, version, timeout=left), deadline
-        )
+        return self._call(lambda backend, left: backend.reach(lineage, version, timeout=left), timeout)
 
     def wait_for_entry(self, index: int, *, timeout: float) -> int:
         """Wait until an entry after ``index`` is applied or the timeout expires. Return the newest applied index."""
-        deadline = monotonic() + timeout
-        return self._backends.call_idempotent(
-            lambda backend, left: backend.wait_for_entry(index, timeout=left), deadline
-        )
+        return self._call(lambda backend, left: backend.wait_for_entry(index, timeout=left), timeout)
 
     def lock_rows(self, call: LockCall, patience: float, *, timeout: float) -> LockAnswer:
         def ask(backend: Backend, left: float) -> Sequence[Any]:
@@ -260,7 +254,7 @@ class ProcessNode:
         try:
             answer = self._backends.recheck_before_read(ask(self.backend(monotonic() + timeout), timeout))
         except HostLost:  # the wait for the next host begins only now
-            answer = self._backends.call_idempotent(ask, monotonic() + timeout)
+            answer = self._call(ask, timeout)
         return LockAnswer.decode(answer)
 
     def _renew_row_locks(self, owners: Sequence[Owner], term: int, seconds: float) -> Renewed:
@@ -287,8 +281,7 @@ class ProcessNode:
 
     def claim_backup(self, name: bytes, *, timeout: float) -> None:
         """Record that the backup ``name`` belongs to this database, and wait until the record is applied here."""
-        deadline = monotonic() + timeout
-        self._backends.call_idempotent(lambda backend, left: backend.claim_backup(name, timeout=left), deadline)
+        self._call(lambda backend, left: backend.claim_backup(name, timeout=left), timeout)
 
     def restore(self, path: Path, *, timeout: float, on_progress: Callable[[int], object] = lambda _: None) -> bytes:
         """Replace the whole cluster's content with a file that :func:`~..sqlite.replay.restoring.prepare` made.
@@ -340,9 +333,7 @@ class ProcessNode:
     def figures(self) -> dict[str, Any]:
         """Send this process's counts to the host, and return the metrics of the whole node."""
         self._backends.flush_notes()
-        return self._backends.call_idempotent(
-            lambda backend, _left: backend.figures(), monotonic() + self.config.timeout
-        )
+        return self._call(lambda backend, _left: backend.figures(), self.config.timeout)
 
     def note(self, what: str, count: int = 1) -> None:
         """Add ``count`` to this process's counter ``what``. The counts are sent to the host within seconds."""
