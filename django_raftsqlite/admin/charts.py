@@ -43,7 +43,6 @@ class Chart:
 
 
 def writes(recent: Sequence[RecentPoint]) -> Chart:
-    """Chart the group's writes."""
     curves = {"writes": [writes_per_second(point) for point in recent]}
     return _Kind("writes", "Writes per second", "/s", rate).draw(recent, curves)
 

@@ -115,7 +115,6 @@ def read_transaction_mode(given: Given) -> str | None:
 
 
 def read_init_commands(given: Given) -> tuple[str, ...]:
-    """Return the statements of ``init_command``."""
     value = given.option("init_command")
     if value is None:
         return ()

@@ -104,7 +104,6 @@ def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str)
 
 
 def read_host(given: Given) -> bool:
-    """Return whether this process may host the node."""
     advice = "Write True (this process may host the node) or False (it only attaches to one that does)."
     return _read_flag(given, "host", advice)
 

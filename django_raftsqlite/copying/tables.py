@@ -46,7 +46,6 @@ class Table:
         return f"{label} (key {', '.join(str(row[each]) for each in self.key)})"
 
     def count(self) -> int:
-        """Return the number of rows."""
         return int(self.engine.run(f"SELECT count(*) FROM {quoted(self.name)}")[0][0])
 
     def batches(self) -> Iterator[Rows]:

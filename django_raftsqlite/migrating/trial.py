@@ -142,7 +142,6 @@ class Outcome:
         return not self.failures and set(self.needed) <= set(self.listed)
 
     def lines(self) -> Iterator[str]:
-        """Yield the report."""
         for migration, statements in groupby(self.skipped, lambda each: each.migration):
             yield f"{migration} ({file_of(migration)}) has SQL that SQLite refuses:"
             for each in statements:

@@ -78,7 +78,6 @@ def close_node(name: Path) -> None:
 
 
 def close_nodes() -> None:
-    """Close all nodes of this process."""
     with _mutex:
         nodes = list(_nodes.values())
         _nodes.clear()

@@ -63,7 +63,6 @@ def is_json(field: Any) -> bool:
 
 
 def is_array(field: Any) -> bool:
-    """Return whether a field stores arrays."""
     module = sys.modules.get("django.contrib.postgres.fields.array")
     return module is not None and isinstance(column_field(field), module.ArrayField)
 

@@ -253,7 +253,6 @@ class RaftDriver:
 
     @property
     def read_lease(self) -> ReadLease:
-        """This member's read lease."""
         assert self._replica is not None
         return self._replica.read_lease
 

@@ -90,7 +90,6 @@ class Members:
 
     @cached_property
     def by_address(self) -> dict[str, Member]:
-        """The members, keyed by address."""
         return {member.address: member for member in self.all}
 
     @cached_property

@@ -260,7 +260,6 @@ def _send(pid: int, number: int) -> bool:
 
 
 def describe_exit(status: int) -> str:
-    """Describe an exit status in words."""
     if status >= 0:
         return f"ended with exit status {status}"
     try:

@@ -94,7 +94,6 @@ class Hosting(AbstractContextManager["Hosting"]):
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses of the nodes."""
         return [each.config.address for each in self._hosted]
 
     def check(self) -> None:

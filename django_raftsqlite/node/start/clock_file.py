@@ -91,7 +91,6 @@ class ClockFile(NodePart):
             clock.advance(before.continued() or before.ceiling)
 
     def start(self) -> None:
-        """Start the worker thread."""
         self._worker.start()
 
     def tick(self, _tick: Tick | None = None) -> None:

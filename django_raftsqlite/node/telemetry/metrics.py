@@ -49,7 +49,6 @@ class Histogram:
         self.sum += value
 
     def to_builtins(self) -> HistogramMetrics:
-        """Return the histogram as built-in types."""
         return {"bounds": list(self.bounds), "counts": list(self.counts), "sum": self.sum}
 
 

@@ -61,7 +61,6 @@ def as_text(node: Any, compiler: Any) -> Sql:
 
 
 def as_float(node: Any, compiler: Any) -> Sql:
-    """Return a number as a float."""
     if (constant := types.number_of(node)) is not None:
         return "%s", [float(constant)]
     if decimals.is_computed(node):

@@ -37,7 +37,6 @@ def joined(separator: str, parts: list[Sql]) -> Sql:
 
 
 def parameter(value: Any) -> Sql:
-    """Return a value as a parameter."""
     return "%s", [value]
 
 

@@ -89,7 +89,6 @@ def _by_branch(node: Any, compiler: Any, write: Writer) -> Sql:
 
 
 def exact(node: Any, compiler: Any) -> Sql:
-    """Return the exact form."""
     node = unwrapped(node)
     if _passes_on(node):
         return _by_branch(node, compiler, exact)

@@ -63,7 +63,6 @@ def fill(template: str, *parts: Sql) -> Sql:
 
 
 def call(function: str, *parts: Sql) -> Sql:
-    """Return the call of a function."""
     return f"{function}({', '.join(sql for sql, _ in parts)})", [each for _, params in parts for each in params]
 
 

@@ -82,7 +82,6 @@ def column_field(field: Any) -> Any:
 
 
 def type_of_field(field: Any) -> Type:
-    """Return the type of a field's column."""
     if type(field) in SIMPLE_FIELDS:
         return SIMPLE_FIELDS[type(field)]
     if not isinstance(field, models.Field):

@@ -175,7 +175,6 @@ class Index(NamedTuple):
 
 
 def has_tables(look_up: LookUp) -> bool:
-    """Return whether the tables exist."""
     return bool(look_up("SELECT 1 FROM pragma_table_info(?) LIMIT 1", INDEXES))
 
 

@@ -155,7 +155,6 @@ _KINDS: Final[dict[str, Callable[[str], Iterable[str]]]] = {
 
 
 def keys_of(kind: str, value: object) -> set[str]:
-    """Return the keys of a stored value."""
     if value is None:
         return set()
     try:

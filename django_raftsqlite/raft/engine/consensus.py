@@ -224,7 +224,6 @@ class Consensus(SyncObj):  # type: ignore[misc]
 
     @property
     def is_candidate(self) -> bool:
-        """Whether this member is a candidate in an election."""
         return bool(self._SyncObj__raftState == CANDIDATE)
 
     @property

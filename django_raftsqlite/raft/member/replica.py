@@ -196,12 +196,10 @@ class Replica:
 
     @property
     def first_index(self) -> int:
-        """The index of the log's first entry."""
         return self.log.first_index
 
     @property
     def last_index(self) -> int:
-        """The index of the log's last entry."""
         return self.log.last_index
 
     @property

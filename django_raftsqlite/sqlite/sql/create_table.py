@@ -71,7 +71,6 @@ class ColumnClauses(NamedTuple):
         return next((name.text for word, name in pairs if word.text.upper() == "COLLATE"), None)
 
     def having(self, *kinds: str) -> list[Clause]:
-        """Return the clauses of these kinds."""
         return [each for each in self.clauses if each.kind in kinds]
 
 

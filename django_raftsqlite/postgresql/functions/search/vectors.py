@@ -106,7 +106,6 @@ def normalize(text: str) -> str:
 
 
 def to_tsvector(config: str, text: str) -> str:
-    """Return the vector of a document."""
     lexemes = configuration(config).lexemes(text)
     entries: dict[str, str] = {}
     for position, lexeme in enumerate(lexemes[: MAX_POSITION - 1], 1):
