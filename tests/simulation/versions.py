@@ -120,6 +120,7 @@ class Versions:
         """Give the other machines the leader's version, one by one, and check that the move ends."""
         simulation = self._simulation
         simulation.checks.spared = None
+        simulation.wait(simulation.settled, seconds, "all nodes have applied the same")
         version = simulation.leader().sqlite
         for machine in simulation.there:
             if machine.sqlite != version:
