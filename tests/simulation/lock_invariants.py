@@ -3,7 +3,7 @@
 from collections import defaultdict
 from itertools import combinations
 
-from django_raftsqlite.node.rows.lock_table import LONG_AGO, LockTable, State
+from django_raftsqlite.node.rows.lock_table import LONG_AGO, HolderState, LockTable
 from django_raftsqlite.sqlite.lock_modes import KEY, LOCKED, SHARED, WHOLE
 
 from .world import Violation
@@ -22,13 +22,13 @@ def check_locks(manager):
 def _states(manager):
     """Each holder is where its state says, so that something will end its locks."""
     places = [
-        (manager._holders.values(), {State.ACTIVE, State.REPORTING}),
-        (manager.recovery.hinted.values(), {State.HINTED}),
-        (manager.revoked, {State.REVOKED}),
+        (manager._holders.values(), {HolderState.ACTIVE, HolderState.REPORTING}),
+        (manager.recovery.hinted.values(), {HolderState.HINTED}),
+        (manager.revoked, {HolderState.REVOKED}),
     ]
     known = {holder: states for holders, states in places for holder in holders}
     for holder, states in known.items():
-        if holder.state not in states or (holder.call and holder.state is not State.ACTIVE):
+        if holder.state not in states or (holder.call and holder.state is not HolderState.ACTIVE):
             yield f"{holder.id} cannot be {holder.state.name}"
     if set(manager.table.holders) != {holder for holder in known if holder.held}:
         yield "some locks belong to nobody, or are not in the table"
@@ -57,8 +57,10 @@ def _index(manager):
 def _exclusion(manager):
     """No two holders have conflicting locks. Only a report may overlap a hint, or a rival that it has revoked."""
     for pair in combinations(manager.table.holders, 2):
-        live = [each for each in pair if each.state in {State.ACTIVE, State.REPORTING}]
-        may_overlap = len(live) < 2 and all(each.state is State.REPORTING or each.began == LONG_AGO for each in live)
+        live = [each for each in pair if each.state in {HolderState.ACTIVE, HolderState.REPORTING}]
+        may_overlap = len(live) < 2 and all(
+            each.state is HolderState.REPORTING or each.began == LONG_AGO for each in live
+        )
         if not may_overlap and (row := _conflict(*pair) or _conflict(*reversed(pair))):
             yield f"{pair[0].id} and {pair[1].id} both have {row}"
 

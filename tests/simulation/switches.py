@@ -26,7 +26,7 @@ from django_raftsqlite.node.messages.locks import Access
 from django_raftsqlite.node.reads.visibility import Visibility
 from django_raftsqlite.node.rows.ids import IdCounters
 from django_raftsqlite.node.rows.lock_manager import LockManager
-from django_raftsqlite.node.rows.lock_table import Holder, LockTable, State
+from django_raftsqlite.node.rows.lock_table import Holder, HolderState, LockTable
 from django_raftsqlite.node.rows.recovery import Recovery
 from django_raftsqlite.raft import driver
 from django_raftsqlite.raft.driver import RaftDriver
@@ -658,7 +658,7 @@ def ids_unreported() -> list[Patch]:
     advance = IdCounters.advance
 
     def only_for_requests(counters: IdCounters, holder: Holder, *ids: Any) -> None:
-        if holder.state is State.ACTIVE:
+        if holder.state is HolderState.ACTIVE:
             advance(counters, holder, *ids)
 
     return [(IdCounters, "advance", only_for_requests)]

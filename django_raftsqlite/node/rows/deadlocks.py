@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from .lock_table import Holder, State
+from .lock_table import Holder, HolderState
 
 
 def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Holder]]:
@@ -35,7 +35,8 @@ def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Ho
 
 
 def _thread(holder: Holder) -> object:
-    return holder if holder.state is State.HINTED else (holder.source, holder.owner.process, holder.owner.thread_id)
+    owner = holder.owner
+    return holder if holder.state is HolderState.HINTED else (holder.source, owner.process, owner.thread_id)
 
 
 def _rank(holder: Holder) -> tuple[int, int]:

@@ -22,7 +22,7 @@ LONG_AGO = -inf
 """When a holder began that got its locks elsewhere: from an earlier leader, or under the write lease."""
 
 
-class State(Enum):
+class HolderState(Enum):
     """A holder's state. A new transaction is ACTIVE. One from an earlier term is REPORTING, and then ACTIVE."""
 
     HINTED = auto()  # it stands in for a transaction that has not reported yet, and makes no requests
@@ -38,7 +38,7 @@ class Holder:
     owner: Owner
     source: str  # the address of its node
     renewed: float
-    state: State = State.ACTIVE
+    state: HolderState = HolderState.ACTIVE
     began: float = inf  # when it got its first lock
     held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
     ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
@@ -151,7 +151,7 @@ class LockTable:
 
     def release(self, holder: Holder, entry: int) -> None:
         """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
-        is_real = holder.state is not State.HINTED
+        is_real = holder.state is not HolderState.HINTED
         for name, keys in list(holder.held.items()):
             table = self._tables[name]
             for key, mode in islice(keys.items(), INDEXED_KEYS):

@@ -227,12 +227,12 @@ def test_a_child_computes_a_cached_property_that_a_thread_of_its_parent_was_comp
     child.join(10)
 
 
-def test_a_child_learns_the_time_zone_although_a_thread_of_its_parent_was_asking() -> None:
+def test_a_child_sets_the_time_zone_although_a_thread_of_its_parent_was_asking() -> None:
     import django_raftsqlite.base  # noqa: F401
 
     (lock,) = (each for each in vars(timezone._active).values() if isinstance(each, type(threading.RLock())))
     with held_by_another_thread(lock.acquire, lock.release):
-        child = Child(timezone.get_current_timezone)
+        child = Child(timezone.deactivate)
     child.join(10)
 
 
