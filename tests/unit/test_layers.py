@@ -307,7 +307,7 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         ("def f():\n    from .apply.applier import Applier", True, True),
         ("if TYPE_CHECKING:\n    from .apply.applier import Applier", False, False),
         ("from . import host", False, True),
-        ("from . import events", False, False),
+        ("from . import status_types", False, False),
     ],
 )
 def test_a_circle_and_an_import_of_a_later_part_are_found(
@@ -315,7 +315,7 @@ def test_a_circle_and_an_import_of_a_later_part_are_found(
 ) -> None:
     monkeypatch.setattr(f"{__name__}.ROOT", tmp_path)
     (tmp_path / "node" / "apply").mkdir(parents=True)
-    for name in ("host", "events", "apply/__init__"):
+    for name in ("host", "status_types", "apply/__init__"):
         (tmp_path / "node" / f"{name}.py").touch()
     (tmp_path / "node" / "apply" / "applier.py").write_text("from ..threads import Latch")
     (tmp_path / "node" / "threads.py").write_text(statement)

@@ -94,7 +94,8 @@ class LockManager:
         self._holders[call.owner.name] = holder
         self._drop_hint(call.owner.name)
         wanted_table = holder in self.queues.table_waits
-        self.queues.remove(holder)
+        if holder.call is not None:  # the owner has given that request up
+            self.queues.remove(holder)
         holder.owner, holder.number, holder.call, holder.state = call.owner, call.number, call, HolderState.ACTIVE
         holder.position, holder.active, holder.has_waited = 0, self.now, False
         if call.lease and call.locks:
@@ -208,7 +209,8 @@ class LockManager:
         )
 
     def _answer(self, holder: Holder, reply: Reply, **fields: Any) -> None:
-        self.queues.remove(holder)
+        if holder.wanted or self.queues.deferred:
+            self.queues.remove(holder)
         holder.call, holder.answer = None, self._send(holder, reply, holder.number, **fields)
 
     def _send(self, holder: Holder, reply: Reply, number: int, **fields: Any) -> LockAnswer:
@@ -310,8 +312,8 @@ class LockManager:
         """Note that a write is in the entry at ``last_index``, and free its owner's locks."""
         for lock in access.locks:
             self.table.note_entry(lock, self.last_index)
-        if access.number:
-            self._end(self._holders[access.owner], entry=self.last_index)
+        if access.number and (holder := self._holders.get(access.owner)):  # a late LIST forgets one without locks
+            self._end(holder, entry=self.last_index)
 
     def take_counters(self, locks: Iterable[RowLock]) -> dict[str, int]:
         """Return the counters that the entry at ``last_index`` must store, since its write picks its own ids."""
@@ -350,7 +352,8 @@ class LockManager:
     def _release(self, holder: Holder, entry: int) -> None:
         rows = [row for row in self.queues.rows if holder.mode_of(*row) or "" in holder.held]
         self.table.release(holder, entry)
-        self._wake(rows)
+        if rows or self.queues.tables:
+            self._wake(rows)
 
     def revoke(self, name: str, why: str = EXPIRED) -> None:
         """Take the locks from a transaction that may be alive. Nobody gets them before :meth:`take_revoked`."""
