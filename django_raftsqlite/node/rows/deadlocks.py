@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from .lock_table import Holder, HolderState
+from .lock_table import HINTED, Holder
 
 
 def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Holder]]:
@@ -36,7 +36,7 @@ def find_cycles(blockers: Mapping[Holder, Sequence[Holder]]) -> Iterator[list[Ho
 
 def _thread(holder: Holder) -> object:
     owner = holder.owner
-    return holder if holder.state is HolderState.HINTED else (holder.source, owner.process, owner.thread_id)
+    return holder if holder.state is HINTED else (holder.source, owner.process, owner.thread_id)
 
 
 def _rank(holder: Holder) -> tuple[int, int]:

@@ -17,7 +17,7 @@ from .deadlocks import find_cycles
 from .hints import Hint
 from .ids import SEQUENCES, IdCounters
 from .lock_queues import LockQueues
-from .lock_table import LONG_AGO, Holder, HolderState, LockTable
+from .lock_table import ACTIVE, LONG_AGO, REPORTING, REVOKED, Holder, LockTable
 from .recovery import Recovery
 
 DEADLOCK_SECONDS = 1.0
@@ -64,15 +64,14 @@ class LockManager:
 
     def knows(self, name: str) -> bool:
         """Return whether an owner has nothing left to report."""
-        return name in self._ended or (name in self._holders and self._holders[name].state is HolderState.ACTIVE)
+        return name in self._ended or (name in self._holders and self._holders[name].state is ACTIVE)
 
     # ---- requests
 
     def request(self, source: str, call: LockCall) -> None:
         """Handle a request from the node ``source``."""
         name = call.owner.name
-        state = HolderState.REPORTING if call.term else HolderState.ACTIVE  # if it is new here
-        holder = self._holders.get(name) or Holder(call.owner, source, self.now, state)
+        holder = self._holders.get(name) or Holder(call.owner, source, self.now, REPORTING if call.term else ACTIVE)
         holder.renewed = self.now
         if call.action is Action.RELEASE:
             self._end(holder)
@@ -81,7 +80,7 @@ class LockManager:
             self._send(holder, Reply.LOST, call.number, text=self._ended.get(name) or EXPIRED)
         elif call.leader == self.term:
             self._take_over(holder, call)
-        elif call.leader or (call.term and holder.state is HolderState.REPORTING):
+        elif call.leader or (call.term and holder.state is REPORTING):
             self._send(holder, Reply.UNKNOWN, call.number)
         elif call.number > holder.number:
             self._begin(holder, call)
@@ -92,11 +91,12 @@ class LockManager:
 
     def _begin(self, holder: Holder, call: LockCall) -> None:
         self._holders[call.owner.name] = holder
-        self._drop_hint(call.owner.name)
+        if self.recovery.hinted:
+            self._drop_hint(call.owner.name)
         wanted_table = holder in self.queues.table_waits
         if holder.call is not None:  # the owner has given that request up
             self.queues.remove(holder)
-        holder.owner, holder.number, holder.call, holder.state = call.owner, call.number, call, HolderState.ACTIVE
+        holder.owner, holder.number, holder.call, holder.state = call.owner, call.number, call, ACTIVE
         holder.position, holder.active, holder.has_waited = 0, self.now, False
         if call.lease and call.locks:
             holder.began = LONG_AGO
@@ -290,8 +290,7 @@ class LockManager:
     def admits(self, access: Access) -> bool:
         """Return whether a write could enter the log now."""
         holder = self._holders.get(access.owner)
-        may_commit = holder is not None and holder.state is HolderState.ACTIVE and access.number > holder.number
-        if access.number and not may_commit:
+        if access.number and (holder is None or holder.state is not ACTIVE or access.number <= holder.number):
             return False
         if not self._knows_all and access.term not in {0, self.term}:
             return False  # it would count as having had the rows that are about to be reported
@@ -342,7 +341,7 @@ class LockManager:
         if why:
             self._send(holder, Reply.LOST, 0, text=why)
         if is_revoked and holder.held:
-            holder.state = HolderState.REVOKED
+            holder.state = REVOKED
             self.revoked.append(holder)
             self._wake(())
         else:
@@ -408,7 +407,7 @@ class LockManager:
         waiters = [holder for holder in self._holders.values() if holder.wanted]
         if not (due := {holder for holder in waiters if self.now - holder.active >= DEADLOCK_SECONDS}):
             return []
-        graph = {one: [each for each in self.queues.blockers(one) if each not in self.revoked] for one in waiters}
+        graph = {one: [each for each in self.queues.blockers(one) if each.state is not REVOKED] for one in waiters}
         cycles = find_cycles({waiter: blockers for waiter, blockers in graph.items() if blockers})
         return next((cycle for cycle in cycles if cycle[0] in due), [])
 
@@ -424,7 +423,7 @@ class LockManager:
     def _take_over(self, holder: Holder, call: LockCall) -> None:
         """Accept reported locks, if nobody can have had them since they were granted."""
         self._holders[call.owner.name] = holder
-        if holder.state is HolderState.REPORTING:
+        if holder.state is REPORTING:
             holder.granted_at = call.granted_at
             if (rivals := self.recovery.find_rivals(holder, call)) is None:
                 self._end(holder, TAKEN)
@@ -436,7 +435,7 @@ class LockManager:
             for table, next_id, _ in call.ids:
                 self.counters.advance(holder, table, next_id)
             if call.action is Action.CONFIRM:
-                holder.state, holder.began = HolderState.ACTIVE, LONG_AGO
+                holder.state, holder.began = ACTIVE, LONG_AGO
                 self._drop_hint(call.owner.name)
         self._send(holder, Reply.GRANTED, call.number)
 

@@ -31,6 +31,9 @@ class HolderState(Enum):
     REVOKED = auto()  # it has ended, but keeps its locks until its revocation is in the log
 
 
+HINTED, REPORTING, ACTIVE, REVOKED = HolderState  # Python 3.11 is slow to look a member up in its class
+
+
 @dataclass(slots=True, eq=False)
 class Holder:
     """A transaction as the lock manager knows it. Times are on the manager's clock."""
@@ -38,7 +41,7 @@ class Holder:
     owner: Owner
     source: str  # the address of its node
     renewed: float
-    state: HolderState = HolderState.ACTIVE
+    state: HolderState = ACTIVE
     began: float = inf  # when it got its first lock
     held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
     ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
@@ -151,7 +154,7 @@ class LockTable:
 
     def release(self, holder: Holder, entry: int) -> None:
         """Free all locks of a holder. ``entry`` is the log index of its COMMIT or its revocation, or else 0."""
-        is_real = holder.state is not HolderState.HINTED
+        is_real = holder.state is not HINTED
         for name, keys in list(holder.held.items()):
             table = self._tables[name]
             for key, mode in islice(keys.items(), INDEXED_KEYS):

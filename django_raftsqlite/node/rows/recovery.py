@@ -7,7 +7,7 @@ from ...sqlite.lock_modes import KEY, LOCKED
 from ..messages.locks import LockCall
 from .hints import Hint
 from .ids import IdCounters
-from .lock_table import LONG_AGO, Holder, HolderState, LockTable
+from .lock_table import HINTED, LONG_AGO, Holder, LockTable
 
 
 class Recovery:
@@ -26,7 +26,7 @@ class Recovery:
     def assume(self, term: int, hints: Iterable[Hint], now: float) -> None:
         """Keep others from the locks that the leader of ``term`` has hinted at. Call this before any request."""
         for owner, source, held, ids in hints if term >= self._terms.start else ():
-            hint = self.hinted.setdefault(owner.name, Holder(owner, source, now, HolderState.HINTED, LONG_AGO))
+            hint = self.hinted.setdefault(owner.name, Holder(owner, source, now, HINTED, LONG_AGO))
             for table, next_id in ids.items():
                 self._counters.advance(hint, table, next_id)
             for table, keys in held.items():
@@ -36,7 +36,7 @@ class Recovery:
     def find_rivals(self, holder: Holder, report: LockCall) -> list[Holder] | None:
         """Return those who must give reported locks up, or None if somebody may have had one since its grant."""
         blockers = (each for lock in report.locks for each in self._table.blockers(lock, holder))
-        rivals = [each for each in blockers if each.state is not HolderState.HINTED]
+        rivals = [each for each in blockers if each.state is not HINTED]
         # A rival with an earlier grant has committed or lost the lock, and did not know when it reported.
         has_lost = any(each.granted_at >= report.granted_at or each.number for each in rivals)
         return None if has_lost or self._was_used(report) else rivals
