@@ -24,7 +24,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--twice", action="store_true", help="test the test: compare PostgreSQL with itself")
     parser.add_argument("--compatibility", action="store_true", help="in the PostgreSQL setup")
-    parser.add_argument("--busy", action="store_true", help="with loops that yield after every statement")
+    parser.add_argument("--busy", action="store_true", help="with loops that take and yield the write lease")
     parser.add_argument("--crowd", action="store_true", help="with 30 clients in each schedule")
     options = parser.parse_args()
     counts: Counter[str] = Counter(schedules=0, equal=0, unexplained=0)

@@ -1,4 +1,4 @@
-"""Busy transactions: they yield after every statement, with limits so low that a few rows take every path.
+"""Busy transactions: they take and yield the write lease, with limits so low that a few rows take every path.
 
 The functions run in the clients' processes. A test can also switch off one of the protections that such a
 transaction needs, to see that the comparison notices.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from random import Random
+from types import SimpleNamespace
 from unittest import mock
 
 from django.db import connection, transaction
@@ -33,6 +34,7 @@ FAULTS = {
 }
 
 _patches = ExitStack()
+_habit = SimpleNamespace(yields=True)
 
 
 def lower_limits(seed: int, fault: str | None) -> None:
@@ -48,17 +50,24 @@ def lower_limits(seed: int, fault: str | None) -> None:
         (lock_table, "REMEMBERED_KEYS", random.choice([1, 1000])),
         (pace.JobPace, "wants_lease", random.random() < 0.6),
         (lock_manager, "DEADLOCK_SECONDS", 0.05),
+        (_habit, "yields", random.random() < 0.5),
     ]
     _patches.close()
     for owner, name, value in [*changes, *([FAULTS[fault]] if fault else [])]:
         _patches.enter_context(mock.patch.object(owner, name, value))
 
 
+def may_yield_lock() -> None:
+    """Yield after a statement. In some seeds, the transaction keeps the lease until another writer wants it."""
+    if _habit.yields:
+        yield_lock()
+
+
 def yield_lock() -> None:
     """Let the open transaction, if any, yield as it does when writers have waited for long enough."""
     driver = connection.connection
     with driver.lock:
-        if driver.transaction is not None and driver.transaction.lost is None:
+        if driver.transaction is not None and driver.transaction._writing and driver.transaction.lost is None:
             with driver.transaction._mutex:
                 driver.transaction._yield_if_certain()
 

@@ -9,15 +9,14 @@ import time
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from enum import Enum
-from functools import partial
+from functools import cached_property, partial
 from multiprocessing.connection import Connection
 from typing import Any
 
 import django
 from django.conf import settings
 from django.core.exceptions import ObjectDoesNotExist
-from django.db import Error, IntegrityError, connection, transaction
+from django.db import Error, IntegrityError, connection, connections, transaction
 
 from django_raftsqlite import LeaseTimeout, TransactionConflict
 from django_raftsqlite.dbapi.locking.owner import RowLocks
@@ -26,30 +25,20 @@ from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite import lock_modes
 from tests.support.row_locks import ask_manager
 
+from . import imitations
+from .imitations import FoundRows, Imitation, send
+
 DEADLOCK = "deadlock"
 LOCKED = "lock not available"
 RETRY = "RETRY"
 """The verb with which a client pauses before it repeats a statement within the same step."""
 RESTART = "restart"
 """The message that tells a client to repeat the statement that is about to be cancelled."""
-_ORPHANS = " UNION ".join(
-    f"SELECT 1 FROM oracle_{table} WHERE product_id > 0 AND product_id NOT IN (SELECT id FROM oracle_product)"
-    for table in ("order", "voucher", "product_tags")
-)
-
-
-class Imitation(Enum):
-    """A documented difference that PostgreSQL's clients can imitate. The value is quoted from the manual."""
-
-    RUNS_ANEW = "The whole statement runs again."
-    FREES_UNMATCHED = "frees a row that no longer matches"
-    LOSES_ITS_PLACE = "it loses its place in the first row's queue"
-    DEADLOCK_ENDS_ALL = "whole transaction, even in a savepoint"
-    AUTOCOMMIT_RETRIES = "Outside `atomic()`, the write is retried."
-    ORPHAN_FAILS_AT_ONCE = "would orphan a locked row fails without waiting"
-    KEPT_KEY_IS_NOT_CHECKED = "does not wait for the target of a foreign key that the transaction has not changed"
-    SUBQUERY_LOCKS_NOTHING = "In a write's subquery, it is ignored."
-    SKIPPED_JOIN_LOCKS_NOTHING = "locks none of the rows of a joined result that it skips"
+LOOK = "look"
+"""The message that tells a paused client to look for the rows of its next statement."""
+_LABELS = "SELECT coalesce(group_concat(label), -1) FROM {} WHERE id IN ({})"
+_TABLES_OF_SEVERAL_LOCKS = [f"oracle_{each}" for each in ("order", "product", "customer", "ticket", "invoice")]
+"""The tables in which a statement can have one row while it waits for another."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +49,7 @@ class Report:
     verb: str
     in_transaction: bool
     sql: str = field(compare=False)
-    ran_at: float = field(compare=False)  # when the last statement took effect
+    times: tuple[float, ...] = field(compare=False)  # when the last statement began, and when each run had its locks
 
 
 _latest = threading.local()
@@ -69,7 +58,7 @@ _latest = threading.local()
 def _timed(method: Callable[..., Any]) -> Callable[..., Any]:
     def call(*arguments: Any, **options: Any) -> Any:
         result = method(*arguments, **options)
-        _latest.ran_at = time.monotonic()
+        _latest.times = (*getattr(_latest, "times", ()), time.monotonic())
         return result
 
     return call
@@ -121,6 +110,12 @@ class Client:
         self._pipe = pipe
         self._answers: list[str] = []
         self._imitations: tuple[Imitation, ...] = ()
+        self._found: FoundRows | None = None
+        self._has_looked = False
+
+    @cached_property
+    def _outsider(self) -> Any:
+        return connections.create_connection("default")
 
     def serve(self) -> None:
         """Answer requests, each of which names a method, or a function of :mod:`.models` or :mod:`.busy`."""
@@ -154,7 +149,8 @@ class Client:
     def locks_of_waiters(self, asker: str) -> list[str]:
         """Return PostgreSQL's statements that take the locks of all waiters, if this process hosts the leader.
 
-        So they do for others than the ``asker`` who have waited in a crowd, and may have kept the awaited row.
+        PostgreSQL's replay has not run the waiting statements yet, so NOWAIT and SKIP LOCKED would miss their rows.
+        The locks of those who have waited in a crowd count too, since the manual lets them keep the awaited row.
         """
 
         def held(manager: Any) -> Any:
@@ -163,19 +159,20 @@ class Client:
             return [(table, *lock) for table, locks in tables for lock in locks.items()]
 
         connection.ensure_connection()
-        label = "SELECT coalesce(max(label), -1) FROM {} WHERE id = {}"
+        locks = ask_manager(connection.connection.node.backend(), held)
         return [
-            f"SELECT FROM {table} WHERE label = {self.query(label.format(table, key))} "
-            f"FOR {'NO KEY UPDATE' if mode & lock_modes.LOCKED else 'KEY SHARE'} SKIP LOCKED"
-            for table, key, mode in ask_manager(connection.connection.node.backend(), held)
-            if table in ("oracle_order", "oracle_product", "oracle_customer")
+            f"SELECT FROM {table} WHERE label IN ({self.query(_LABELS.format(table, ', '.join(keys)))}) "
+            f"FOR {strength} SKIP LOCKED"
+            for table in _TABLES_OF_SEVERAL_LOCKS
+            for strength, bit in (("NO KEY UPDATE", lock_modes.LOCKED), ("KEY SHARE", lock_modes.SHARED))
+            if (keys := [str(key) for name, key, mode in locks if name == table and mode & bit])
         ]
 
-    def run(self, seed: int, number: int, imitations: tuple[Imitation, ...], busy: bool) -> Report:
+    def run(self, seed: int, number: int, imitated: tuple[Imitation, ...], busy: bool) -> Report:
         """Run a program, and return the last report."""
         from .operations import program
 
-        self._imitations = imitations
+        self._imitations = imitated
         connection.commit = partial(self._commit, connection.commit)
         yields = busy and connection.vendor != "postgresql"
         with connection.execute_wrapper(self._execute_and_yield_lock if yields else self._execute):
@@ -218,17 +215,22 @@ class Client:
 
     def _commit(self, commit: Callable[[], None]) -> None:
         self._pause("COMMIT")
-        if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and connection.connection.execute(_ORPHANS).fetchall():
+        if Imitation.ORPHAN_FAILS_AT_ONCE in self._imitations and imitations.has_orphans():
             raise IntegrityError("foreign key")
+        self._await_parents()
         commit()
 
+    def _await_parents(self) -> None:
+        if Imitation.PARENTS_STAY_FREE in self._imitations:
+            imitations.await_parents(self._outsider)
+
     def _execute_and_yield_lock(self, *arguments: Any) -> Any:
-        from .busy import yield_lock
+        from .busy import may_yield_lock
 
         try:
             return self._execute(*arguments)
         finally:
-            yield_lock()
+            may_yield_lock()
 
     def _execute(self, execute: Callable[..., Any], sql: str, parameters: Any, *more: Any) -> Any:
         if sql.startswith("RELEASE") and connection.vendor == "postgresql":
@@ -236,26 +238,35 @@ class Client:
             return None
         if not sql.startswith(("SELECT", "INSERT", "UPDATE", "DELETE")):
             return execute(sql, parameters, *more)
-        self._pause(sql % tuple(map(repr, parameters)))
+        shown, checks_anew = sql % tuple(map(repr, parameters)), Imitation.CHECKS_ANEW in self._imitations
         if Imitation.SUBQUERY_LOCKS_NOTHING in self._imitations and not sql.startswith("SELECT"):
-            sql = re.sub(r" FOR (NO KEY )?UPDATE[A-Z ]*", "", sql)
+            sql = imitations.without_locks(sql)
+        may_wait = connection.vendor == "postgresql" and self._imitations and imitations.waits_for_found_rows(sql)
+        composed = connection.ops.compose_sql(sql, parameters) if may_wait else ""
+        self._pause(shown, composed)
         run = partial(execute, sql, parameters, *more)
-        if Imitation.KEPT_KEY_IS_NOT_CHECKED in self._imitations and _keeps_its_product(sql, parameters):
-            run = partial(_without_key_checks, run)
+        if self._found and (checks_anew or self._has_looked):
+            run = partial(self._on_found_rows, execute, *more)
+        if Imitation.KEPT_KEY_IS_NOT_CHECKED in self._imitations and imitations.keeps_its_product(sql, parameters):
+            run = partial(imitations.without_key_checks, run)
         if Imitation.SKIPPED_JOIN_LOCKS_NOTHING in self._imitations and re.search(" JOIN .* SKIP LOCKED", sql):
-            run = partial(_undone_if_empty, run, more[-1]["cursor"])
+            run = partial(imitations.undone_if_empty, run, more[-1]["cursor"])
         retries = Imitation.AUTOCOMMIT_RETRIES in self._imitations and connection.get_autocommit()
         while True:
             try:
-                return self._without_a_wait(run) if Imitation.RUNS_ANEW in self._imitations else run()
+                return self._without_a_wait(run) if checks_anew else run()
             except Error as error:
                 if not retries or _kind(error) != DEADLOCK:
                     raise
-            self._pause(RETRY)
+            self._pause(RETRY, composed)
+
+    def _on_found_rows(self, execute: Callable[..., Any], *more: Any) -> Any:
+        self._found.look()
+        return execute(self._found.statement(), None, *more)
 
     def _without_a_wait(self, run: Callable[[], Any]) -> Any:
         """Undo and repeat a statement on PostgreSQL until it has run without waiting."""
-        send, alone = connection.wrap_database_errors(connection.connection.execute), connection.get_autocommit()
+        alone = connection.get_autocommit()
         while True:
             send("BEGIN" if alone else "SAVEPOINT attempt")
             try:
@@ -263,13 +274,15 @@ class Client:
                 if self._pipe.poll():
                     raise RolledBack
                 if alone:
+                    self._await_parents()
                     send("COMMIT")
                 return result
             except (RolledBack, Error) as error:
                 send("ROLLBACK" if alone else "ROLLBACK TO attempt")
                 messages = self._take_messages()
                 if RESTART in messages:
-                    self._pause(RETRY)
+                    self._pipe.send(self._report(RETRY))
+                    self._pipe.recv()
                 elif not (isinstance(error, RolledBack | IntegrityError) and messages):
                     raise
 
@@ -277,43 +290,25 @@ class Client:
         """Take the messages that arrived during a statement. Each says that the statement was seen waiting."""
         return [self._pipe.recv() for _ in iter(self._pipe.poll, False)]
 
-    def _pause(self, sql: str) -> None:
+    def _pause(self, sql: str, composed: str = "") -> None:
+        """Wait for the turn of a new statement. It is ``composed`` with its parameters if its rows may matter."""
+        self._found, self._has_looked = FoundRows(composed) if composed else None, False
         self._pipe.send(self._report(sql))
-        error, _latest.ran_at = self._pipe.recv(), time.monotonic()
-        if error == DEADLOCK:
+        while (message := self._pipe.recv()) == LOOK:
+            if self._found:
+                self._found.look()
+            self._has_looked = True
+            self._pipe.send(None)
+        _latest.times = (time.monotonic(),)
+        if message == DEADLOCK:
             raise TransactionConflict("deadlock detected")
 
     def _report(self, sql: str) -> Report:
         self._take_messages()
         answers, self._answers = self._answers, []
         return Report(
-            answers, sql.partition(" ")[0], not connection.get_autocommit(), sql, getattr(_latest, "ran_at", 0.0)
+            answers, sql.partition(" ")[0], not connection.get_autocommit(), sql, getattr(_latest, "times", ())
         )
-
-
-def _keeps_its_product(sql: str, parameters: Any) -> bool:
-    """Return whether a statement in a transaction updates orders without changing their foreign key."""
-    if connection.get_autocommit() or not sql.startswith('UPDATE "oracle_order" '):
-        return False
-    if not sql.startswith('UPDATE "oracle_order" SET "product_id" = %s WHERE'):
-        return "product_id" not in sql.partition(" WHERE ")[0]
-    moved = "SELECT 1 FROM oracle_order WHERE product_id <> %s AND id = %s"
-    return not connection.connection.execute(moved, parameters).fetchall()
-
-
-def _undone_if_empty(run: Callable[[], Any], cursor: Any) -> Any:
-    connection.connection.execute("SAVEPOINT skipping")
-    result = run()
-    if not cursor.rowcount:
-        connection.connection.execute("ROLLBACK TO skipping")
-    return result
-
-
-def _without_key_checks(run: Callable[[], Any]) -> Any:
-    connection.connection.execute("SET LOCAL session_replication_role = replica")
-    result = run()  # after an error, the rollback restores the setting
-    connection.connection.execute("SET LOCAL session_replication_role = origin")
-    return result
 
 
 def _kind(error: Error) -> str:

@@ -6,17 +6,18 @@ repeated statement may wait, and all answers and the final rows must be equal.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterator
 from itertools import chain, islice
+from typing import NamedTuple
 
-from .client import Imitation
 from .databases import CLIENTS, Postgresql
 from .differences import Unexplained
+from .imitations import Imitation, fills_a_limit
 from .schedules import Trace
 
-Order = list[tuple[int, str]]
-"""The step and the client of each statement."""
 ATTEMPTS = 40
+"""The orders that are tried at a difference. Each is legal, since it swaps only statements that overlapped."""
 IMITATIONS = (
     Imitation.DEADLOCK_ENDS_ALL,
     Imitation.ORPHAN_FAILS_AT_ONCE,
@@ -26,13 +27,20 @@ IMITATIONS = (
 )
 
 
+class Event(NamedTuple):
+    """A client's statement ``ends`` in the step at ``place``, or looks for its rows then."""
+
+    place: int
+    client: str
+    ends: bool
+
+
+Order = list[Event]
+
+
 def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     """Raise Unexplained unless PostgreSQL agrees, for some order of the statements that ended in the same step."""
-    order = [
-        (place, name)
-        for place, step in enumerate(ours.steps)
-        for name in sorted(step.reports, key=lambda name: (name not in step.victims, step.reports[name].ran_at))
-    ]
+    order = _order_by_the_clock(ours)
     agreed, difference = _repeat(ours, postgresql, seed, order)
     while difference:
         last = min(agreed, len(order) - 1)
@@ -48,14 +56,31 @@ def compare_crowd(ours: Trace, postgresql: Postgresql, seed: int) -> list[str]:
     return []
 
 
+def _order_by_the_clock(ours: Trace) -> Order:
+    """Return the events of a trace. In each step, a statement begins, and then the victims of deadlocks fail."""
+    ends = [(place, name, report) for place, step in enumerate(ours.steps) for name, report in step.reports.items()]
+    began: list[float] = []
+    timed: list[tuple[int, float, Event]] = []
+    for place, step in enumerate(ours.steps):
+        began.append(next(report.times[0] for end, name, report in ends if name == step.client and end >= place))
+        if list(step.reports) != [step.client]:
+            timed.append((place, -2, Event(place, step.client, ends=False)))
+    for place, name, report in ends:
+        timed.append((place, -1 if name in ours.steps[place].victims else report.times[-1], Event(place, name, True)))
+        for time in report.times[1:-1] if fills_a_limit(ours.steps[place].running[name]) else ():
+            timed.append((during := bisect(began, time) - 1, time, Event(during, name, ends=False)))
+    return [event for *_, event in sorted(timed)]
+
+
 def _other_orders(ours: Trace, order: Order, last: int) -> Iterator[Order]:
     """Yield the orders in which one statement has moved within its step, beginning with the one at ``last``."""
     own = [old for old in range(last, -1, -1) if order[old][1] == order[last][1]][:2]  # an answer may come late
-    # A subquery reads rows without a lock, so it races with the COMMITs of its step.
+    # A subquery reads rows without a lock, before the statement gets its own. So it may miss a COMMIT of its step
+    # that the clock puts first. PostgreSQL's statement would miss that too, since its snapshot is older still.
     racing = [old for old in range(last, -1, -1) if "(SELECT" in ours.steps[order[old][0]].running[order[old][1]]]
     for old in dict.fromkeys([*own, *racing, *range(last, -1, -1)]):
         rest = order[:old] + order[old + 1 :]
-        places = (new for new, (place, _) in enumerate(order) if place == order[old][0] and new != old)
+        places = (new for new, each in enumerate(order) if each.place == order[old].place and new != old)
         yield from ([*rest[:new], order[old], *rest[new:]] for new in places)
 
 
@@ -64,13 +89,13 @@ def _with_a_later_write(ours: Trace, order: Order, last: int) -> Iterator[Order]
 
     As the manual says, such an INSERT does not wait for ever new writers of the row with which it collides.
     """
-    end, waiter = order[last]
+    end, waiter, _ = order[last]
     for old in range(last - 1, -1, -1) if ours.steps[end].running[waiter].startswith("INSERT") else ():
-        place, name = order[old]
+        place, name, _ = order[old]
         if name == waiter or waiter not in ours.steps[place].running:
             return
         own = [each for each in order[old:last] if each[1] == name]
-        if all(ours.steps[step].reports[name].in_transaction for step, _ in own):
+        if all(ours.steps[step].reports[name].in_transaction for step, _, ends in own if ends):
             yield [*(each for each in order[: last + 1] if each not in own), *own, *order[last + 1 :]]
 
 
@@ -81,7 +106,10 @@ def _repeat(ours: Trace, postgresql: Postgresql, seed: int, order: Order) -> tup
     for number, name in enumerate(CLIENTS + postgresql.crowd):
         (reports[name],) = postgresql.ask(name, "run", seed, number, IMITATIONS, postgresql.busy)
     try:
-        for agreed, (place, name) in enumerate(order):
+        for agreed, (place, name, ends) in enumerate(order):
+            if not ends:
+                postgresql.look(name)
+                continue
             step = ours.steps[place]
             obstacles = step.obstacles if name == step.client else ()
             if postgresql.run_alone(name, is_victim=name in step.victims, obstacles=obstacles) != step.reports[name]:

@@ -19,7 +19,8 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.postgresql import running_postgresql
 
-from .client import DEADLOCK, RESTART, RETRY, Imitation, Report, serve
+from .client import DEADLOCK, LOOK, RESTART, RETRY, Report, serve
+from .imitations import Imitation, may_be_passed
 
 CLIENTS = "ABCDE"
 MORE_CLIENTS = "abcdefghijklmnopqrstuvwxy"
@@ -38,7 +39,8 @@ class Database(ABC):
         self._pipes: dict[str, Connection] = {}
         self.imitations: tuple[Imitation, ...] = ()
         self.reports: dict[str, Report] = {}
-        self.busy = False  # whether the programs have loops, and transactions yield after every statement
+        self.had_a_race = False  # whether the order of waiters or victims may have mattered in the last step
+        self.busy = False  # whether the programs have loops, and transactions behave as long jobs
 
     def _start_process(self, database: dict[str, Any], clients: str) -> None:
         context, theirs = multiprocessing.get_context("spawn"), {}
@@ -135,13 +137,14 @@ class Postgresql(Database):
 
     def step(self, client: str, waiting: Sequence[str], victims: Sequence[str]) -> dict[str, Report]:
         reports: dict[str, Report] = {}
-        restarts = {Imitation.RUNS_ANEW, Imitation.FREES_UNMATCHED}.issubset(self.imitations)
+        restarts = {Imitation.CHECKS_ANEW, Imitation.FREES_UNMATCHED}.issubset(self.imitations)
         stale = {name for name in waiting if restarts and self.reports[name].verb != "COMMIT"}
         try:
             for name in waiting:
                 self._sessions[name].suspend()
             self._pipes[client].send(None)
             running: str | None = client
+            self.had_a_race = False
             while running:
                 self._sessions[running].resume()
                 reports |= self._settle([running])
@@ -154,7 +157,7 @@ class Postgresql(Database):
                     self._pipes[running].send("waited")
                 left = [name for name in (*waiting, client) if name not in reports]
                 waits = self._waits() if left else {}
-                if left and Imitation.LOSES_ITS_PLACE in self.imitations and self._send_back(waits, left):
+                if left and self._send_back(waits, left):
                     waits = self._waits()
                 running = next((name for name in left if not waits[name]), None)
                 if running is None and (circle := _deadlocked(waits)):
@@ -165,6 +168,7 @@ class Postgresql(Database):
                 elif running is None and (running := next((n for n in reports if reports[n].verb == RETRY), None)):
                     del reports[running]
                     self._pipes[running].send(None)
+                self.had_a_race |= running is not None
         finally:
             for name in (*waiting, client):
                 self._sessions[name].resume()
@@ -181,10 +185,15 @@ class Postgresql(Database):
                 self.reports[client] = self._pipes[client].recv()
         return self.reports[client]
 
+    def look(self, client: str) -> None:
+        """Let a client look for the rows of its next statement, which then takes no others."""
+        self._pipes[client].send(LOOK)
+        self._pipes[client].recv()
+
     def _send_back(self, waits: Mapping[str, list[str]], left: Sequence[str]) -> bool:
-        """Take the woken statements of many rows out of the first client's way. Return whether there were any."""
+        """Take the woken statements that may be passed out of the first client's way. Return whether any were."""
         woken = [name for name in waits[left[0]] if name in left and not waits[name]]
-        found = [name for name in woken if has_many_rows(self.reports[name].sql)]
+        found = [name for name in woken if may_be_passed(self.reports[name].sql, self.imitations)]
         for name in found:
             self._restart(name, suspended=True)
         return bool(found)
@@ -211,11 +220,6 @@ class Postgresql(Database):
         # A session that is not asleep yet may hold an internal lock, and must not be suspended.
         waits = self._waits()
         return all(waits[name] and self._sessions[name].status() == psutil.STATUS_SLEEPING for name in clients)
-
-
-def has_many_rows(sql: str) -> bool:
-    """Return whether a statement's rows depend on their values."""
-    return '"amount" >=' in sql
 
 
 def _deadlocked(waits: Mapping[str, Collection[str]]) -> set[str]:

@@ -80,6 +80,44 @@ class Slide(Labelled):
     position = models.IntegerField(unique=True)
 
 
+class Line(Labelled):
+    """A child of two parents."""
+
+    order = models.ForeignKey(Order, models.DO_NOTHING)
+    product = models.ForeignKey(Product, models.DO_NOTHING)
+
+
+class Account(Labelled):
+    """A table of one row, so that a lock on the whole table must act as PostgreSQL's lock on the row."""
+
+
+class AccountView(Labelled):
+    pass
+
+
+class Payment(Labelled):
+    account = models.ForeignKey(Account, models.CASCADE)
+
+
+class Invoice(Labelled):
+    """A table with enough rows for a large statement."""
+
+
+class ScheduledTickets(models.Manager):
+    def get_queryset(self) -> models.QuerySet[Ticket]:
+        return super().get_queryset().filter(arrived_for=None)
+
+
+class Ticket(Labelled):
+    arrived_for = models.IntegerField(null=True)  # see arrivals.py
+    objects = ScheduledTickets()
+    with_arrivals = models.Manager()
+
+
+class Coupon(Labelled):
+    id = models.CharField(primary_key=True, max_length=5, db_collation="nocase")
+
+
 class Notice(models.Model):
     """The table of ``notify()``, whose rows get their ids at COMMIT."""
 
@@ -90,7 +128,13 @@ class Notice(models.Model):
         db_table = "raftsqlite_notices"
 
 
+INVOICES = 1020
 COMPARED = {
+    Line: ("label", "order__label", "product__label"),
+    Payment: ("label",),
+    Account: ("label", "amount"),
+    Ticket: ("label", "amount"),
+    Coupon: ("label", "amount", "id"),
     Slide: ("label", "amount", "position"),
     Notice: ("channel", "payload"),
     IgnoredWord: ("label", "amount", "conflict", "selected", "replace"),
@@ -107,29 +151,45 @@ COMPARED = {
 def create_tables() -> None:
     """Create the tables, and use up the automatic ids that the first rows have."""
     with connection.schema_editor() as editor:
+        if connection.vendor == "postgresql":
+            editor.execute(
+                "CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
+            )
         for model in (Tag, Product, Order, Voucher, Customer, IgnoredWord, Booking, Slide, Notice):
             editor.create_model(model)
+        for model in (Line, Account, Payment, Invoice, Ticket, Coupon):
+            editor.create_model(model)
+        editor.execute("CREATE VIEW oracle_accountview AS SELECT * FROM oracle_account")
     if connection.vendor == "postgresql":  # SQLite's index has a product's orders by id, and PostgreSQL's by place
         with connection.schema_editor() as editor:
             (name,) = editor._constraint_names(Order, ["product_id"], index=True)
             editor.execute(f'DROP INDEX "{name}"; CREATE INDEX ON oracle_order (product_id, id)')
-    for model in (Tag, Product, Customer, IgnoredWord):
+    for model in (Tag, Product, Customer, IgnoredWord, Ticket):
         model.objects.bulk_create(model(label=0) for _ in range(9))
     Order.objects.bulk_create(Order(label=0, product_id=1) for _ in range(9))
     Booking.objects.bulk_create(Booking(label=0, room=n) for n in range(9))
+    Invoice.objects.bulk_create(Invoice(pk=n, label=n) for n in range(1, INVOICES + 1))
+
+
+def reset() -> None:
+    """Replace all rows with those that each schedule begins with."""
+    with transaction.atomic(), connection.cursor() as cursor:
+        for model in COMPARED:
+            cursor.execute(f"DELETE FROM {model._meta.db_table}")
+    _create_rows()
 
 
 @transaction.atomic
-def reset() -> None:
-    """Replace all rows with those that each schedule begins with."""
-    with connection.cursor() as cursor:
-        for model in COMPARED:
-            cursor.execute(f"DELETE FROM {model._meta.db_table}")
+def _create_rows() -> None:
     Tag.objects.bulk_create(Tag(pk=n, label=n) for n in (1, 2))
     first, *_ = Product.objects.bulk_create(Product(pk=n, label=n, amount=n) for n in (1, 2, 3))
     first.tags.add(1)
     Order.objects.bulk_create(Order(pk=n, label=n, product_id=max(1, n - 1)) for n in (1, 2, 3))
     Slide.objects.bulk_create(Slide(pk=n, label=n, position=n) for n in (1, 2, 3))
+    Ticket.objects.bulk_create(Ticket(pk=n, label=n, amount=int(n == 1)) for n in (1, 2, 3))
+    Account.objects.create(pk=1, label=1)
+    Coupon.objects.create(pk="abc", label=1)
+    Invoice.objects.exclude(amount=0).update(amount=0)
     Voucher.objects.create(pk=UUID(int=1), label=1, product_id=2)
     Customer.objects.create(pk=1, label=1, name="ann", email="Ann", row=1, seat=1, card=1)
     Customer.objects.create(pk=2, label=2, card=1, active=False)
@@ -145,5 +205,7 @@ def all_rows() -> dict[str, list[Any]]:
     rows = {
         model.__name__: sorted(model.objects.values_list(*fields), key=repr) for model, fields in COMPARED.items()
     }
+    invoices = Invoice.objects.values_list("amount").annotate(models.Count("pk"), models.Sum("label"))
+    rows["Invoice"] = list(invoices.order_by("amount"))
     # Each sender has its own channel, on which its notices keep their order.
     return rows | {"Notice": list(Notice.objects.order_by("channel", "pk").values_list(*COMPARED[Notice]))}

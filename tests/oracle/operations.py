@@ -22,13 +22,36 @@ from django.db.models import Exists, F, OuterRef, Subquery, Sum
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 
-from .models import Booking, Customer, IgnoredWord, Order, Product, Slide, Tag, Voucher
+from .arrivals import arriving_tickets
+from .models import (
+    INVOICES,
+    Account,
+    AccountView,
+    Booking,
+    Coupon,
+    Customer,
+    IgnoredWord,
+    Invoice,
+    Line,
+    Order,
+    Payment,
+    Product,
+    Slide,
+    Tag,
+    Ticket,
+    Voucher,
+)
 
 CHOICES: dict[str, list[Any]] = {
     "product": [1, 1, 2, 2, 3],
     "other": [1, 2, 3],
     "order": [1, 2, 3],
     "several": [*permutations([1, 2, 3]), *permutations([1, 2, 3], 2), (2, 1, 2)],
+    "ticket": [1, 2, 3],
+    "invoice": [1, 500, INVOICES],
+    "code": ["abc", "ABC", "Abc", "x"],
+    "through": ["subquery", "view"],
+    "parents": [(1, 1), (1, 1), (1, 1), (1, 2), (2, 1)],
     "step": [-1, 1],
     "customer": [1, 2],
     "tag": [1, 2],
@@ -51,7 +74,7 @@ TOPICS: dict[str, list[Callable[..., Any]]] = defaultdict(list)
 """The operations, grouped so that those of a topic often meet at a row."""
 COMPATIBLE_TOPICS = {"equal nulls", "translated"}
 """The topics that need `"compatibility": "postgresql"`."""
-JOB_TOPICS = {"job: rows", "job: references", "job: unique values"}
+JOB_TOPICS = {"job: rows", "job: references", "job: unique values", "job: table locks"}
 """The topics of loops, of which busy clients always have one."""
 
 
@@ -130,7 +153,7 @@ def update_nothing(product):
     return Product.objects.filter(pk=product).update(amount=F("amount"))
 
 
-@operation("sets", "job: rows")
+@operation("sets", "job: rows", "job: table locks")
 def update_many(amount):
     return Product.objects.filter(pk__gt=0, amount__gte=amount).update(amount=F("amount") * 2)
 
@@ -183,7 +206,7 @@ def delete_orders(amount):
     return Order.objects.filter(pk__gt=0, amount=amount % 2).delete()
 
 
-@operation("rows", "locks", "references", "job: rows", "job: references")
+@operation("rows", "locks", "references", "parents", "job: rows", "job: references")
 def lock_and_save(product, locking):
     found = Product.objects.select_for_update(**locking).get(pk=product)
     found.amount += 1
@@ -220,6 +243,147 @@ def take_order_in_one_statement(locking):
         return Order.objects.filter(pk=Subquery(first)).update(amount=F("amount") + 1)
 
 
+@operation("arrivals")
+def visit(label):
+    """Create a ticket, and then lock it for its payment."""
+    created = Ticket.objects.create(label=label)
+    with transaction.atomic(savepoint=False):
+        return _seen(Ticket.objects.select_for_update().filter(pk=created.pk)), list_tickets()
+
+
+@operation("arrivals")
+def list_tickets():
+    return _seen(Ticket.objects.all())
+
+
+@operation("arrivals")
+def open_or_close_ticket(ticket):
+    return Ticket.objects.filter(pk=ticket).update(amount=1 - F("amount"))
+
+
+@operation("arrivals")
+def close_tickets(active):
+    tickets = Ticket.objects.filter(pk__gt=0, amount=0)
+    return tickets.update(amount=1) if active else tickets.delete()
+
+
+@operation("arrivals")
+def close_arriving_tickets(label):
+    with arriving_tickets(label, locked=False) as tickets:
+        return tickets.update(amount=1)
+
+
+@operation("arrivals")
+def lock_arriving_tickets(label, active):
+    with arriving_tickets(label, locked=active) as tickets:
+        return _seen(tickets.select_for_update(skip_locked=active))
+
+
+@operation("arrivals")
+def take_tickets(limit, locking):
+    taken = list(Ticket.objects.select_for_update(**locking).filter(amount=0)[:limit])
+    return _seen(taken), Ticket.objects.filter(pk__in=[each.pk for each in taken]).update(amount=1)
+
+
+@operation("parents", "job: references")
+def add_line(label, parents):
+    Line.objects.create(label=label, order_id=parents[0], product_id=parents[1])
+
+
+@operation("parents")
+def lock_parents(parents, active):
+    rows = [Order.objects.filter(pk=parents[0]), Product.objects.filter(pk=parents[1])]
+    with transaction.atomic(savepoint=False):
+        return [(_seen(each.select_for_update()), _seen(Line.objects.all())) for each in rows[:: 1 if active else -1]]
+
+
+@operation("parents")
+def add_two_lines(label, parents, order, product):
+    rows = [Line(label=label, order_id=each[0], product_id=each[1]) for each in (parents, (order, product))]
+    Line.objects.bulk_create(rows)
+
+
+@operation("parents")
+def lock_order_and_add_line(label, parents):
+    with transaction.atomic(savepoint=False):
+        return _seen(Order.objects.select_for_update().filter(pk=parents[0])), add_line(label, parents)
+
+
+@operation("table locks", "job: table locks")
+def lock_account(through, locking):
+    # Two open faults are left out: a lock on a whole table is only FOR NO KEY UPDATE, and it ignores SKIP LOCKED.
+    locking = {**locking, "no_key": True, "skip_locked": False}
+    with transaction.atomic(savepoint=False):
+        if through == "view":
+            return AccountView.objects.select_for_update(**locking).get(pk=1).amount
+        return Account.objects.get(pk__in=Account.objects.select_for_update(**locking).filter(pk=1)).amount
+
+
+@operation("table locks")
+def bill_account(through, invoice):
+    amount = lock_account(through, {})
+    return remind(invoice), Account.objects.filter(pk=1).update(amount=amount + 1)
+
+
+@operation("job: table locks")
+def restock_with_locked_account(through, product, step):
+    """Lock the account under the write lease, and keep it across a statement that may count as large."""
+    taken = take_if_in_stock(product)
+    return taken, lock_account(through, {}), Product.objects.filter(pk__gt=0).update(amount=F("amount") + step)
+
+
+@operation("table locks", "job: table locks")
+def credit_account():
+    return Account.objects.filter(pk=1).update(amount=F("amount") + 100)
+
+
+@operation("table locks", "job: table locks")
+def pay_into_account(label):
+    Payment.objects.create(label=label, account_id=1)
+
+
+@operation("table locks", "large statements")
+def remind(invoice):
+    """Change all invoices but one."""
+    return Invoice.objects.filter(pk__gt=0).exclude(pk=invoice).update(amount=F("amount") + 1)
+
+
+@operation("large statements")
+def pay_invoice(invoice):
+    return Invoice.objects.filter(pk=invoice).update(amount=F("amount") * 10)
+
+
+@operation("large statements")
+def lock_invoice(invoice, locking):
+    return _seen(Invoice.objects.select_for_update(**locking).filter(pk=invoice))
+
+
+@operation("large statements")
+def sum_invoices():
+    return Invoice.objects.aggregate(Sum("amount"))
+
+
+@operation("caseless keys")
+def create_coupon(label, code):
+    Coupon.objects.create(pk=code, label=label)
+
+
+@operation("caseless keys")
+def delete_coupon(code):
+    return Coupon.objects.filter(pk=code).delete()
+
+
+@operation("caseless keys")
+def replace_coupon(label, code):
+    return delete_coupon(code), create_coupon(label, code)
+
+
+@operation("caseless keys")
+def redeem_coupon(code, locking):
+    rows = Coupon.objects.filter(pk=code)
+    return list(rows.select_for_update(**locking).values_list("pk", "amount")), rows.update(amount=F("amount") + 1)
+
+
 @operation("job: rows")
 def credit_each(several, amount):
     return [Product.objects.filter(pk=pk).update(amount=F("amount") + amount) for pk in several], list_products()
@@ -247,7 +411,7 @@ def move_slides(several, amount):
     return [Slide.objects.filter(pk=pk).update(position=amount + place) for place, pk in enumerate(several)]
 
 
-@operation(*JOB_TOPICS)
+@operation("job: rows", "job: references", "job: unique values")
 def notify(label, several):
     with connection.cursor() as cursor:
         for each in several:

@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from .client import DEADLOCK, Imitation, Report
+from .client import DEADLOCK, Report
 from .databases import CLIENTS, OBSERVERS, Database
+from .imitations import Imitation
 
 
 @dataclass(frozen=True)
@@ -23,6 +24,7 @@ class Step:
     reports: dict[str, Report]
     running: dict[str, str] = field(compare=False)
     obstacles: Sequence[str] = field(compare=False)  # in a crowd: the waiters' locks, for NOWAIT and SKIP LOCKED
+    had_a_race: bool = field(compare=False)
 
     @property
     def waiting(self) -> list[str]:
@@ -64,7 +66,10 @@ def run_schedule(
     victims: Mapping[int, Sequence[str]] | None = None,
 ) -> Trace:
     """Run a seed. For some steps, ``orders`` and ``victims`` decide what PostgreSQL leaves to chance."""
-    random = Random(seed)
+    random, streaks = Random(seed), Random(f"streaks {seed}")
+    persistence = streaks.choice(
+        [0, 0, 0.5]
+    )  # the chance of another turn, in which a client may still have the lease
     clients = [*CLIENTS, *database.crowd] if database.crowd else random.sample(CLIENTS, random.randint(2, 4))
     database.imitations = imitations
     database.ask(clients[0], "reset")
@@ -74,12 +79,14 @@ def run_schedule(
     try:
         while ready := [name for name in clients if reports[name].verb and name not in waiting]:
             client = random.choice(ready)
+            if steps and steps[-1].client in ready and streaks.random() < persistence:
+                client = steps[-1].client
             running = {name: reports[name].sql for name in (*waiting, client)}
             order, preferred = ((each or {}).get(len(steps), ()) for each in (orders, victims))
             never_waits = database.crowd and re.match("SELECT.*for update (nowait|skip locked)", running[client])
             obstacles = max(database.ask(OBSERVERS, "locks_of_waiters", client)) if never_waits else ()
             ended = database.step(client, order if set(order) == set(waiting) else waiting, preferred)
-            steps.append(Step(client, ended, running, obstacles))
+            steps.append(Step(client, ended, running, obstacles, database.had_a_race))
             waiting = [name for name in running if name not in ended]
         assert not waiting, f"{waiting} still wait, although all other transactions have ended"
         rows, *others = database.ask("ACD", "all_rows")

@@ -12,9 +12,9 @@ from tests.support import setups
 from tests.support.marks import soak
 from tests.support.seeds import choose_seed
 
-from .client import Imitation
 from .databases import Cluster, Postgresql
 from .differences import Unexplained, compare
+from .imitations import Imitation
 from .schedules import run_busy_schedule, run_schedule
 
 
@@ -33,10 +33,19 @@ def test_read_committed_gives_the_answers_waits_and_rows_of_postgresql(
     assert waits
 
 
+FAULTS_OF_0_9_0 = {
+    "a large update drops the lock on a table": (374, True),
+    "an UPDATE takes rows that arrived after its start": (74, False),
+    "SKIP LOCKED scans again for each locked arrival": (87, False),
+    "a COMMIT keeps one parent while it waits for another": (121, False),
+    "a caseless primary key cannot be created again": (32, False),
+}
+"""A seed that fails with that release's package, and whether it is busy. Other topics or choices need other seeds."""
+
 FOUND_BY = {
     "apply skips its check": 0,
-    "a COMMIT forgets its parents": 12,
-    "merged statements go by rowid": 5,
+    "a COMMIT forgets its parents": 60,
+    "merged statements go by rowid": 8,
 }
 """A seed that fails without each protection."""
 
@@ -50,13 +59,15 @@ def busy(tmp_path: Path) -> Iterator[tuple[Cluster, Postgresql]]:
         yield cluster, postgresql
 
 
-def test_busy_transactions_give_the_answers_waits_and_rows_of_postgresql(busy) -> None:
+def test_busy_transactions_and_the_seeds_of_old_faults_give_the_results_of_postgresql(busy) -> None:
     (cluster, postgresql), first = busy, choose_seed()
-    for seed in range(first, first + 5):
-        compare(run_busy_schedule(cluster, seed), postgresql, seed)
+    seeds = [*FAULTS_OF_0_9_0.values(), *((seed, True) for seed in range(first, first + 5))]
+    for seed, is_busy in sorted(seeds, key=lambda each: each[1]):  # the busy ones last, since their limits stay
+        cluster.busy = postgresql.busy = is_busy
+        compare((run_busy_schedule if is_busy else run_schedule)(cluster, seed), postgresql, seed)
 
 
-@pytest.mark.soak  # to reject a trace, the comparison tries all documented differences and races
+@pytest.mark.soak  # each needs its own cluster; in CI, the last test shows that the comparison can fail
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("fault", "seed"), FOUND_BY.items())
 def test_the_comparison_of_busy_transactions_notices_a_missing_protection(busy, fault: str, seed: int) -> None:
@@ -73,8 +84,9 @@ def test_the_manual_lists_each_accepted_difference(imitation: Imitation) -> None
 
 
 def test_the_comparison_rejects_serializable_transactions(tmp_path: Path) -> None:
+    """The seed begins with two UPDATEs of one row. A locking read would not do, since it waits in both modes."""
     with ExitStack() as stack:
         postgresql = Postgresql(stack)
         cluster = Cluster(stack, tmp_path, transaction_mode="CONCURRENT", reads="leader")
         with pytest.raises(Unexplained, match=r"PostgreSQL: .* WAITS"):
-            compare(run_schedule(cluster, 16), postgresql, 16)
+            compare(run_schedule(cluster, 22), postgresql, 22)
