@@ -294,3 +294,29 @@ def test_a_statement_that_has_to_start_over_again_and_again_ends_at_its_deadline
         chaser = cluster.begin(cluster.second, atomic(cluster, newest))
         cluster.wait(lambda: chaser.over, 4.0, "the statement has ended")
         assert isinstance(chaser.result, LeaseTimeout)
+
+
+@pytest.mark.parametrize("size", [1, 12])
+def test_a_statement_that_moves_on_to_an_earlier_row_causes_no_deadlock_however_many_wait(size):
+    richest = f"SELECT id FROM account WHERE balance > 100 ORDER BY id LIMIT 1 {FOR_UPDATE}"
+    with scripted() as cluster:
+        cluster.do(cluster.first, atomic(cluster, SECOND))
+        hold(cluster, cluster.second, "UPDATE account SET balance = iif(id = 0, 200, 0) WHERE id < 2", 1.0)
+        mover = cluster.begin(cluster.first, atomic(cluster, richest))
+        cluster.let_pass(0.1)
+        ordered = cluster.begin(cluster.third, atomic(cluster, FIRST, 0.3, SECOND))
+        others = crowd(cluster, size, atomic(cluster, SECOND))
+        assert all(isinstance(each, list) for each in results(cluster, ordered, *others))
+        assert cluster.end(mover).result == [0] and ordered.seconds < 1.6
+
+
+def test_a_rollback_to_a_savepoint_frees_a_row_that_was_kept_for_its_crowd():
+    first_rich = f"SELECT id FROM account WHERE balance = 100 ORDER BY id LIMIT 1 {FOR_UPDATE}"
+    with scripted() as cluster:
+        hold(cluster, cluster.second, FIRST, 1.0)
+        mover = cluster.begin(cluster.first, atomic(cluster, "SAVEPOINT s", first_rich, 1.0, "ROLLBACK TO s", 5.0))
+        cluster.let_pass(0.1)
+        others = crowd(cluster, 12, atomic(cluster, FIRST))
+        cluster.let_pass(1.5)
+        assert not any(each.over for each in others)
+        assert max(results(cluster, *others)) == [113] and not mover.over

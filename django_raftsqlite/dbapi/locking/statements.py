@@ -172,10 +172,7 @@ class LockingStatement:
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
         """Take some locks of the last run, and return their floor."""
         self._free_unmatched(locks)
-        answer = self._locks.acquire(locks, self._action, (), on_wait, applied)
-        # If a crowd wants the first free ticket, the others would only run again to queue for the next one.
-        self._frees = self._frees and not answer.is_crowded
-        return answer.floor
+        return self._locks.acquire(locks, self._action, (), on_wait, applied).floor
 
     def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:
         """Do as :meth:`lock` does, but get new ids in place of those that the run has ``used``."""
@@ -191,7 +188,6 @@ class LockingStatement:
         """Free the rows of earlier runs that no longer match, or that follow a missing one of the ``wanted`` locks.
 
         The same request takes the latter again, unless it has to wait. So rows are locked in their order.
-        In a crowd, nothing is freed, and that order can break.
         """
         if self._frees and (self.runs > 1 or self._selection is not None):
             missing = set(self._locks.missing(wanted))

@@ -143,7 +143,7 @@ class LockAnswer(NamedTuple):
     - ``floor`` is the last log entry that may have written the granted rows. It is void outside of ``term``.
     - ``last_index`` is the end of the leader's log.
     - ``others`` counts the locks that other owners have got in this term.
-    - ``is_crowded`` means that many others wait for a granted lock, and ``is_idle`` that nobody has any lock.
+    - ``is_idle`` means that nobody has any lock. ``unused`` keeps the place of a field that 0.9.0 expects.
     """
 
     reply: Reply
@@ -154,7 +154,7 @@ class LockAnswer(NamedTuple):
     last_index: int = 0
     first_id: int = 0
     others: int = 0
-    is_crowded: bool = False
+    unused: bool = False
     is_idle: bool = False
     locks: Sequence[RowLock] = ()
 

@@ -25,7 +25,10 @@ DEADLOCK_SECONDS = 1.0
 SEARCH_SECONDS = 0.2
 """The time between two searches for deadlocks."""
 CROWD = 8
-"""The number of waiters from which a lock counts as crowded."""
+"""The number of waiters from which a transaction retains a row that it gives up for another.
+
+If a crowd wants the first free ticket, all of it would otherwise run again, only to queue for the next one.
+"""
 CATCH_UP_SECONDS = 1.0
 """The longest time for which transactions that have waited for the write lease may go on before its next grant."""
 IDLE_SECONDS = 0.1
@@ -101,11 +104,21 @@ class LockManager:
         if call.lease and call.locks:
             holder.began = LONG_AGO
         for lock in call.reduced:
-            self.table.reduce(holder, lock)
+            holder.retained[lock[:2]] = lock
+        rows = list(dict.fromkeys(lock[:2] for lock in call.reduced))
+        if call.locks:
+            rows = [row for row in rows if len(self.queues.rows.get(row, ())) < CROWD]
+        freed = self._reduce(holder, rows if call.locks or not rows else list(holder.retained))
         self._advance(holder)
-        if call.reduced or wanted_table:
-            tables = {lock.table for lock in call.reduced if lock.key == WHOLE}
-            self._wake([*(lock[:2] for lock in call.reduced), *(row for row in self.queues.rows if row[0] in tables)])
+        if freed or wanted_table:
+            self._wake(freed)
+
+    def _reduce(self, holder: Holder, rows: list[tuple[str, int]]) -> list[tuple[str, int]]:
+        """Carry out some of a holder's reductions. Return the rows whose waiters may go on."""
+        for row in rows:
+            self.table.reduce(holder, holder.retained.pop(row))
+        tables = {table for table, key in rows if key == WHOLE}
+        return [*rows, *(row for row in self.queues.rows if row[0] in tables)] if tables else rows
 
     def _advance(self, holder: Holder) -> None:
         """Grant as much of a holder's request as is free, and answer it or let it wait."""
@@ -193,6 +206,8 @@ class LockManager:
     def _add(self, holder: Holder, lock: RowLock, *, counted: bool = True) -> None:
         if lock.mode != PROBE:
             holder.began = min(holder.began, self.now)
+            if holder.retained:
+                holder.retained.pop(lock[:2], None)
             self.table.add(holder, lock, counted=counted)
 
     def _grant(self, holder: Holder, granted: Collection[RowLock], **fields: Any) -> None:
@@ -203,8 +218,6 @@ class LockManager:
             floor=self.last_index if holder.has_waited else max(map(self.table.floor, granted), default=0),
             last_index=self.last_index,
             others=self.table.grants_to_others(holder),
-            is_crowded=bool(self.queues.rows)
-            and any(len(self.queues.rows.get(each[:2], ())) >= CROWD for each in granted),
             **fields,
         )
 
@@ -399,17 +412,21 @@ class LockManager:
         if self.now >= self._searched + SEARCH_SECONDS:
             self._searched = self.now
             while cycle := self._find_deadlock():
+                if retainer := next((each for each in cycle if each.retained), None):
+                    self._wake(self._reduce(retainer, list(retainer.retained)))
+                    continue
                 waits = ", which waits for ".join(map(str, cycle[1:]))
                 why = f"deadlock detected: {cycle[0]} waits for {waits}, which waits for transaction {cycle[0].id}"
                 self.revoke(cycle[0].owner.name, why)
 
     def _find_deadlock(self) -> list[Holder]:
         waiters = [holder for holder in self._holders.values() if holder.wanted]
-        if not (due := {holder for holder in waiters if self.now - holder.active >= DEADLOCK_SECONDS}):
+        due = {holder for holder in waiters if self.now - holder.active >= DEADLOCK_SECONDS}
+        if not due and not any(holder.retained for holder in waiters):
             return []
         graph = {one: [each for each in self.queues.blockers(one) if each.state is not REVOKED] for one in waiters}
         cycles = find_cycles({waiter: blockers for waiter, blockers in graph.items() if blockers})
-        return next((cycle for cycle in cycles if cycle[0] in due), [])
+        return next((cycle for cycle in cycles if cycle[0] in due or any(each.retained for each in cycle)), [])
 
     def waits(self) -> Iterator[Wait]:
         """Yield the edges of the wait-for graph."""

@@ -45,6 +45,7 @@ class Holder:
     began: float = inf  # when it got its first lock
     held: dict[str, dict[int, int]] = field(default_factory=dict)  # the modes, by table and key
     ids: dict[str, int] = field(default_factory=dict)  # the next id after its own, by table
+    retained: dict[tuple[str, int], RowLock] = field(default_factory=dict)  # the reductions that are put off
     grants: int = 0  # its share of the table's
     granted_at: int = 0
     is_wanted: bool = False  # whether its locks have been in a request's way
