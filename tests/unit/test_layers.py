@@ -205,7 +205,7 @@ ORDER = {
     ],
     "raft": ["clock config members", "storage", "engine", "net", "member"],
     "node": [
-        *("admission status_types threads", "messages", "api events interfaces protocol requests"),
+        *("admission events status_types threads", "messages", "api interfaces protocol requests"),
         *(
             "admission telemetry",
             "integrity",
