@@ -3,10 +3,9 @@
 Each ``*_SINCE`` constant is the first version with a feature. No member uses a feature before the cluster uses that
 version, which ``node/protocol.py`` decides.
 
-The constants here stay forever, although no release before 0.9.0 can connect. Each one decides what a log or a
-database holds, or how an entry is replayed. Old logs and archives must give the same rows as before, and every new
-cluster begins at version 1. A constant that only guards a message between members can go once no release without
-that message can connect.
+No release before 0.9.0 can connect, but a constant that decides what a log or a database holds, or how an entry is
+replayed, stays forever. Old logs and archives must give the same rows as before, and every new cluster begins at
+version 1. A constant that only guards what all connectable releases can do is removed.
 """
 
 OLDEST, NEWEST = 1, 10
@@ -70,26 +69,12 @@ ROW_LOCKS_SINCE = 5
 
 LONGER_ROW_LOCKS_SINCE = 6
 """Newly published row locks last long enough to survive a stall of three seconds."""
-POSTGRESQL_FUNCTIONS_SINCE = 6
-"""Writes and the schema may call the SQL functions `pg1_*`, which compute PostgreSQL's answers."""
 KEPT_COUNTERS_SINCE = 6
 """A restore may keep each table's AUTOINCREMENT counter, if that is higher than the restored one."""
 READ_LEASES_SINCE = 6
 """A read barrier may ask for a read lease, and the configuration of the members holds the length of such leases."""
 
-# Version 7
-
-INVERTED_INDEXES_SINCE = 7
-"""A database may hold inverted indexes, whose tables and triggers take no part in row locks and access sets."""
-QUICK_REGEX_SINCE = 7
-"""Writes may call the SQL function `pg2_regex`."""
-
-# Version 8
-
-COLLATIONS_SINCE = 8
-"""Writes and the schema may use the functions and collations by which text sorts under a locale."""
-EVERYDAY_FUNCTIONS_SINCE = 8
-"""Writes and the schema may call PostgreSQL's everyday functions, such as `split_part`, and `pg2_jsonb_set`."""
+# Versions 7 and 8 brought only what every member now has: inverted indexes, collations and SQL functions.
 
 # Version 9
 

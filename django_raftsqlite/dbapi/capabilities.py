@@ -4,29 +4,14 @@ from __future__ import annotations
 
 import time
 import weakref
-from collections.abc import Mapping
 from typing import Final
 
 from ..common.clock import monotonic
-from ..common.protocols import (
-    COLLATIONS_SINCE,
-    EVERYDAY_FUNCTIONS_SINCE,
-    NEWEST,
-    POSTGRESQL_FUNCTIONS_SINCE,
-    QUICK_REGEX_SINCE,
-    ROW_LOCKS_SINCE,
-)
 from ..exceptions import NotSupportedError
 from ..node.api import Node
 from ..node.status_types import NodeStatus
 from ..sqlite.determinism.capabilities import LOCAL_TIME
-from ..sqlite.determinism.connections import SQLiteConnection
-from ..sqlite.determinism.names import Names, function, scan, schema_uses, without_kind
 from ..sqlite.determinism.stemmer import STEMMER, stemmer_version
-from ..sqlite.errors import POSTGRESQL_PREFIXES
-from ..sqlite.tables import read_protocol
-from ..sqlite.text import traits
-from .reading import Readers
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The time that a process waits for the members to connect before first comparing their C library functions."""
@@ -39,8 +24,6 @@ The cache is used only if a write calls such a function indirectly, for example 
 
 # Any thread may use this mapping. A race for an entry only causes one more comparison.
 _valid_until: weakref.WeakKeyDictionary[Node, float] = weakref.WeakKeyDictionary()
-_everyday: weakref.WeakKeyDictionary[Node, tuple[object, Names, Mapping[str, Names]]] = weakref.WeakKeyDictionary()
-_upgraded: weakref.WeakSet[Node] = weakref.WeakSet()
 
 
 def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, *, in_schema: bool = False) -> None:
@@ -71,63 +54,6 @@ def refuse_if_members_differ(node: Node, names: frozenset[str], timeout: float, 
             f"{label} gives a different result on the node {unlike[name]} than here, so no write can use it{where}: "
             "compute the value in Python, or run all nodes on the same base image, kind of processor and time zone."
         )
-
-
-_SINCE: Final = {
-    "pg2_regex": QUICK_REGEX_SINCE,
-    **dict.fromkeys(("pg2_caseless", "pg2_en_us", "pg2_icu"), COLLATIONS_SINCE),
-}
-"""The beginnings of the names that came after the first `pg1_*`, and the protocol version that each needs."""
-
-
-def _needed_version(name: str) -> int:
-    if name == "pg2_jsonb_set" or not name.startswith(POSTGRESQL_PREFIXES):
-        return EVERYDAY_FUNCTIONS_SINCE
-    return next((since for start, since in _SINCE.items() if name.startswith(start)), POSTGRESQL_FUNCTIONS_SINCE)
-
-
-def _our_names(node: Node, connection: SQLiteConnection, sql: str) -> set[str]:
-    """Return our functions and collations that a write uses.
-
-    The schema counts too: an old migration may have created a trigger or a view that calls an everyday function.
-    """
-    state = connection.generation, connection.pragma("schema_version")
-    if (known := _everyday.get(node)) is None or known[0] != state:
-        names = connection.registry.everyday
-        known = _everyday[node] = state, names, schema_uses(connection, frozenset(map(function, names))).writing
-    _, everyday, by_table = known
-    if not any(map(sql.lower().__contains__, (*POSTGRESQL_PREFIXES, *everyday, *by_table))):
-        return set()
-    text = scan(sql)
-    tables = () if traits(sql).verb == "DROP" else by_table.keys() & text.words
-    called = {name for name in everyday if function(name) in text.names.union(*map(by_table.__getitem__, tables))}
-    return called | {name for name in map(without_kind, text.names) if name.startswith(POSTGRESQL_PREFIXES)}
-
-
-def for_all_members(node: Node, readers: Readers, sql: str, timeout: float) -> str:
-    """Return a write's SQL, once all members have the functions that it calls.
-
-    Raise NotSupportedError if the write uses a function or collation of ours before the cluster's protocol version
-    has it. A new cluster begins at the oldest version, so there the write waits until the leader has raised that.
-    """
-    if node in _upgraded:
-        return sql
-    if read_protocol(connection := readers.idle().connection) >= NEWEST:
-        _upgraded.add(node)
-        return sql
-    if not (used := _our_names(node, connection, sql)):
-        return sql
-    newest = max(sorted(used), key=_needed_version)
-    needed, deadline = _needed_version(newest), monotonic() + timeout
-    while (version := read_protocol(readers.idle().connection)) < needed:
-        if version >= ROW_LOCKS_SINCE or monotonic() >= deadline:
-            waiting = "; ".join(node.status()["protocol"]["waits_for"]) or "the leader has not yet raised it"
-            raise NotSupportedError(
-                f"This write calls {newest}(), one of PostgreSQL's functions, and so needs protocol version "
-                f"{needed}. The cluster uses {version}: {waiting}. Start all members with this release."
-            )
-        time.sleep(_POLL_SECONDS)
-    return sql
 
 
 def _status_when_connected(node: Node, timeout: float) -> NodeStatus:

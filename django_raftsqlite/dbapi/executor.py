@@ -35,7 +35,7 @@ from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_p
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
-from .capabilities import for_all_members, refuse_if_members_differ
+from .capabilities import refuse_if_members_differ
 from .cooperative import CooperativeTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
@@ -377,7 +377,6 @@ class Executor:
 
     def _write(self, sql: str, parameters: Any, classified: Classified) -> Answer:
         self.functions.check_write(sql)
-        sql = for_all_members(self._node, self._readers, sql, self.timeout)
         for observer in self.write_observers:
             observer(sql)
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)

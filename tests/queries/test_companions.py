@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from django.contrib.postgres.operations import CreateCollation, RemoveCollation
-from django.db import NotSupportedError, connection, connections, migrations, models
+from django.db import connection, connections, migrations, models
 from django.db.migrations.state import ProjectState
 from django.db.models import F, Q
 from django.db.models.fields.json import KT
@@ -18,11 +18,10 @@ from django.db.models.functions import Cast, Collate, Length, Lower
 from django.db.utils import ConnectionHandler
 from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.common.protocols import COLLATIONS_SINCE
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.node import api
 from django_raftsqlite.node.registry import close_nodes
-from django_raftsqlite.postgresql.collation.editor import FEW_ROWS, findings
+from django_raftsqlite.postgresql.collation.editor import FEW_ROWS
 from django_raftsqlite.sqlite.sql.table_keys import read_table_keys
 from tests.support.nodes import eventually
 
@@ -197,20 +196,6 @@ def test_a_collation_that_the_project_has_registered_stays_in_force(tmp_path: Pa
     with closing(connect(tmp_path, functions=f"{__name__}.register_backwards")) as made, as_default(made):
         rows = created(3).apps.get_model("queries", "Row").objects
         assert [row.name for row in rows.order_by(Collate("name", "en-x-icu"))] == ["2", "1", "0"]
-
-
-def test_until_all_members_are_upgraded_no_write_compares_text(tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr(api, "NEWEST", COLLATIONS_SINCE - 1)
-    with closing(connect(tmp_path)) as made, as_default(made):
-        wait_for_protocol(COLLATIONS_SINCE - 1)
-        rows = created().apps.get_model("queries", "Row").objects
-        rows.create(name="Zoe")
-        assert companions() == set() and "are slow" in next(findings(made))
-        assert rows.filter(name__gt="adam").count() == 1
-        with pytest.raises(NotSupportedError, match=f"needs protocol version {COLLATIONS_SINCE}"):
-            rows.filter(name__gt="adam").update(n=1)
-        with pytest.raises(NotSupportedError, match=f"needs protocol version {COLLATIONS_SINCE}"):
-            run("CREATE TABLE login (name text COLLATE pg2_caseless)")
 
 
 @once

@@ -18,16 +18,14 @@ from django.db.models import F, Func, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast
 
-from django_raftsqlite.common.protocols import EVERYDAY_FUNCTIONS_SINCE
 from django_raftsqlite.postgresql.functions import everyday
-from tests.support.nodes import eventually
 from tests.support.seeds import choose_seed
 
 from .databases import as_default
 from .models import Model
 from .test_contrib_checks import SWITCH, site
 from .test_time_zones import storing_in
-from .test_upgrade import node_that_speaks, value_of
+from .test_upgrade import value_of
 
 CALLS = int(os.environ.get("RAFTSQLITE_CALLS", "40"))
 TEXT, INTEGER, FLOAT, JSON = models.TextField(), models.IntegerField(), models.FloatField(), models.JSONField()
@@ -233,33 +231,6 @@ def test_sqlites_own_jsonb_set_stays(databases: Any, samples: Any) -> None:
 def test_a_call_that_has_no_answer_says_why(databases: Any, sql: str, error: Any, words: str) -> None:
     with pytest.raises(error, match=words):
         value_of(databases.here, f"SELECT {sql}")
-
-
-def test_no_write_calls_them_before_all_members_have_them(tmp_path: Path) -> None:
-    writes = [
-        "INSERT INTO plain VALUES (Split_Part('a,b', ',', 2))",
-        "INSERT INTO plain VALUES (pg2_jsonb_set('{}', '{a}', '1'))",
-        "CREATE INDEX lengths ON plain (char_length(a))",
-        "INSERT INTO watched VALUES ('abc')",
-    ]
-    trigger = "CREATE TRIGGER old AFTER INSERT ON watched BEGIN INSERT INTO plain VALUES (char_length(new.a)); END"
-    with node_that_speaks(EVERYDAY_FUNCTIONS_SINCE - 1, tmp_path) as old:
-        for table in ("plain", "watched", "cardinality"):
-            value_of(old, f"CREATE TABLE {table} (a)")
-        eventually(lambda: value_of(old, "SELECT version FROM _raftsqlite_protocol") == [(7,)], "protocol 7")
-        with pytest.MonkeyPatch.context() as patch:  # 0.6.0 accepted it
-            patch.setattr("django_raftsqlite.dbapi.capabilities._our_names", lambda *_: set())
-            value_of(old, trigger)
-        for sql in writes:
-            with pytest.raises(NotSupportedError, match="needs protocol version 8"):
-                value_of(old, sql)
-        value_of(old, "INSERT INTO cardinality (a) VALUES ('split_part()')")
-        assert value_of(old, "SELECT char_length(a) FROM cardinality") == [(12,)]
-    with node_that_speaks(EVERYDAY_FUNCTIONS_SINCE, tmp_path) as new:
-        eventually(lambda: value_of(new, "SELECT version FROM _raftsqlite_protocol") == [(8,)], "protocol 8")
-        for sql in writes:
-            value_of(new, sql)
-        assert value_of(new, "SELECT a FROM plain ORDER BY rowid") == [("b",), ('{"a":1}',), (3,)]
 
 
 OWN = """

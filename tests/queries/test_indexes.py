@@ -29,7 +29,7 @@ from django.test.utils import CaptureQueriesContext, modify_settings, override_s
 
 from django_raftsqlite.backups.progress import SILENT, Progress
 from django_raftsqlite.backups.restoring import from_file
-from django_raftsqlite.common.protocols import INVERTED_INDEXES_SINCE, NEWEST
+from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.http.dumps import dump
@@ -450,16 +450,10 @@ def test_no_migration_builds_an_index_that_an_earlier_release_left_empty(posts: 
     assert not catalog.stored(run)
 
 
-def test_an_index_stays_empty_until_all_members_are_upgraded(tmp_path: Path) -> None:
-    said: list[str] = []
-    with node_that_speaks(INVERTED_INDEXES_SINCE - 1, tmp_path):
-        rows = created(post_model(), ({"tags": [n]} for n in range(50)))
-        commands.finish_builds(connection, Progress(said.append))
-        assert "by_tag stays empty" in said[0]
-        assert not run("SELECT 1 FROM sqlite_schema WHERE instr(sql, ?)", INVERTED)
-    with node_that_speaks(INVERTED_INDEXES_SINCE, tmp_path):
-        wait_until("the upgrade", lambda: commands.is_supported(connection), 30)
-        build()
+def test_an_index_is_built_under_an_old_protocol_and_serves_after_the_upgrade(tmp_path: Path) -> None:
+    with node_that_speaks(6, tmp_path):
+        rows = created(post_model(), ({"tags": [n]} for n in range(max(commands.FEW_PENDING, 50))))
+    with node_that_speaks(NEWEST, tmp_path):
         assert uses_index(rows.filter(tags__contains=["7"]))
 
 

@@ -7,11 +7,9 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, Final
 
-from ...common.protocols import COLLATIONS_SINCE
 from ...sqlite.service_tables import COMPANION
 from ...sqlite.text import quoted
 from ..inverted.catalog import LookUp
-from ..inverted.editor import is_supported
 from .companions import Companion, differences
 
 FEW_ROWS: Final = 1000
@@ -34,7 +32,7 @@ def update_companions(editor: Any, missing_before: list[Companion]) -> None:
     missing, surplus = differences(look_up, wanted=True)
     for name in surplus:
         look_up(f"DROP INDEX IF EXISTS {quoted(name)}")
-    for each in missing if creates and missing and is_supported(editor.connection, COLLATIONS_SINCE) else ():
+    for each in missing if creates else ():
         if each not in missing_before or not look_up(f"SELECT 1 FROM {quoted(each.table)} LIMIT 1 OFFSET {FEW_ROWS}"):
             _create(look_up, each)
 

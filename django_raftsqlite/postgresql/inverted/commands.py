@@ -18,7 +18,7 @@ from ...gateway.batches import OUTAGES
 from . import catalog
 from .catalog import Index
 from .declarations import is_served
-from .editor import is_supported, reconcile, remove_all
+from .editor import reconcile, remove_all
 from .maintenance import LEASE_SECONDS, LOCK
 from .pending_list import FEW_PENDING, Filer, count_rows, has_dead_entries
 
@@ -50,10 +50,6 @@ def _finish(connection: Any, progress: Progress) -> None:
     editor, node = connection.schema_editor(), Gateway.behind(connection)
     if connection.compatibility != "postgresql":
         remove_all(editor)
-        return
-    if not is_supported(connection):
-        for name in dict.fromkeys(name for _, name in catalog.declared(editor.look_up)):
-            progress.say(f"The index {name} stays empty. When all members are upgraded, run `raft compatibility`.")
         return
     reconcile(editor, creates=True)
     look_up = editor.look_up

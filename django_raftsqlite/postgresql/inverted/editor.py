@@ -6,11 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from ...common.protocols import INVERTED_INDEXES_SINCE
-from ...gateway import Gateway
 from ...migrating.rebuild import COPY_PREFIX, Participant
 from ...sqlite.service_tables import INVERTED
-from ...sqlite.tables import read_protocol
 from ...sqlite.text import quoted
 from . import catalog
 from .catalog import INDEXES, PENDING, Build, Index, LookUp
@@ -50,12 +47,6 @@ def _is_copied(look_up: LookUp, definition: catalog.Definition) -> bool:
     return not look_up(f"SELECT 1 FROM {quoted(definition.table)} AS old WHERE NOT EXISTS ({found}) LIMIT 1")
 
 
-def is_supported(connection: Any, since: int = INVERTED_INDEXES_SINCE) -> bool:
-    """Return whether all members know a kind of index: by default, that these triggers take no part in row locks."""
-    with connection.wrap_database_errors, Gateway.behind(connection).reading() as reader:
-        return read_protocol(reader) >= since
-
-
 def reconcile(editor: Any, *, creates: bool) -> None:
     """Forget each index that lacks its stub or its triggers. With ``creates``, begin one for each remaining stub.
 
@@ -73,7 +64,7 @@ def reconcile(editor: Any, *, creates: bool) -> None:
                 _forget(look_up, index.definition)
             elif (name := wanted.pop(index.definition)) != index.name:
                 index._replace(name=name).save(look_up)
-        if creates and wanted and is_supported(editor.connection):
+        if creates and wanted:
             for table, columns in catalog.TABLES.items():
                 look_up(f"CREATE TABLE IF NOT EXISTS {table} ({columns}) WITHOUT ROWID")
             for definition, name in wanted.items():

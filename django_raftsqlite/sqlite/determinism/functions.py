@@ -70,12 +70,6 @@ class FunctionRegistry:
             and not (_is_djangos(registered) or _is_postgresqls(registered))
         )
 
-    @property
-    def everyday(self) -> frozenset[str]:
-        """The names of our functions that have no prefix, such as `split_part`, unless the project has taken them."""
-        ours = (name for (name, _), registered in self._names.items() if _is_postgresqls(registered))
-        return frozenset(name for name in ours if not name.startswith(POSTGRESQL_PREFIXES)) - self.foreign
-
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
     ) -> None:
