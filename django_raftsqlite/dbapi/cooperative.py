@@ -158,8 +158,8 @@ class CooperativeTransaction(SerializableTransaction):
         if all(lock.mode == SHARED for lock in blocked.locks):
             self._locks.acquire_parents(blocked.locks)
             return
-        drains = self.policy.exclusive or not self.policy.locks_rows
-        self._locks.acquire(blocked.locks, Action.WAIT_WITH_BACKOFF if drains else Action.WAIT)
+        backs_off = self.policy.exclusive or not self.policy.locks_rows
+        self._locks.acquire(blocked.locks, Action.WAIT_WITH_BACKOFF if backs_off else Action.WAIT)
 
     # ---- statements
 

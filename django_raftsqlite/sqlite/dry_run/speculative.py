@@ -9,6 +9,7 @@ from pathlib import Path
 
 import apsw
 
+from ...common import interruptions
 from ...common.disks import free_bytes
 from ...common.interruptions import clear_frames, is_interruption, raise_if_interruption
 from ...common.protocols import COUNTS_SINCE, KEYED_DIGESTS_SINCE, SEEN_SINCE, TABLE_DIGESTS_SINCE
@@ -259,7 +260,7 @@ class SpeculativeConnection:
         interrupted = self._connection
         interrupted.set_update_hook(None)
         self._rollback()
-        with suppress(apsw.Error, OSError):  # without a free descriptor, the old connection has to do
+        with interruptions.suppress(apsw.Error, OSError):  # without a free descriptor, the old one has to do
             self.open()
             interrupted.close(True)
 
