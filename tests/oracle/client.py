@@ -21,7 +21,6 @@ from django.db import Error, IntegrityError, connection, connections, transactio
 from django_raftsqlite import LeaseTimeout, TransactionConflict
 from django_raftsqlite.dbapi.locking.owner import RowLocks
 from django_raftsqlite.dbapi.locking.statements import LockingStatement
-from django_raftsqlite.node.rows.lock_manager import LockManager
 from django_raftsqlite.sqlite import lock_modes
 from tests.support.row_locks import ask_manager
 
@@ -81,7 +80,6 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
     )
     django.setup()
-    LockManager._grant = _noting_crowds(LockManager._grant)
     LockingStatement.lock, RowLocks.access = _timed(LockingStatement.lock), _timed(RowLocks.access)
     logging.getLogger("django_raftsqlite.statements").disabled = True  # the schedules keep writers waiting on purpose
     threads = [threading.Thread(target=Client(pipe).serve, name=name) for name, pipe in pipes.items()]
@@ -89,18 +87,6 @@ def serve(database: dict[str, Any], pipes: dict[str, Connection], compatibility:
         thread.start()
     for thread in threads:
         thread.join()
-
-
-_in_a_crowd: set[Any] = set()
-
-
-def _noting_crowds(grant: Callable[..., None]) -> Callable[..., None]:
-    def noted(manager: Any, holder: Any, *arguments: Any, **fields: Any) -> None:
-        grant(manager, holder, *arguments, **fields)
-        if holder.answer.is_crowded:
-            _in_a_crowd.add(holder)
-
-    return noted
 
 
 class Client:
@@ -155,7 +141,7 @@ class Client:
 
         def held(manager: Any) -> Any:
             others = (each for each in manager._holders.values() if each.owner.thread != asker)
-            tables = (each for other in others if other.call or other in _in_a_crowd for each in other.held.items())
+            tables = (each for other in others if other.call or other.retained for each in other.held.items())
             return [(table, *lock) for table, locks in tables for lock in locks.items()]
 
         connection.ensure_connection()

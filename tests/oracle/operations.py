@@ -311,8 +311,7 @@ def lock_order_and_add_line(label, parents):
 
 @operation("table locks", "job: table locks")
 def lock_account(through, locking):
-    # Two open faults are left out: a lock on a whole table is only FOR NO KEY UPDATE, and it ignores SKIP LOCKED.
-    locking = {**locking, "no_key": True, "skip_locked": False}
+    locking = {**locking, "skip_locked": False}  # as the manual says, a lock on a whole table waits all the same
     with transaction.atomic(savepoint=False):
         if through == "view":
             return AccountView.objects.select_for_update(**locking).get(pk=1).amount

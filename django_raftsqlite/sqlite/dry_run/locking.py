@@ -20,7 +20,7 @@ from ..replay.digest import Recorder
 from ..replay.execution import run
 from ..sql.classify import markers
 from ..sql.direct_writes import redefined_names
-from ..sql.selects import parse_locking_select, split_key, tables_read
+from ..sql.selects import locks_no_keys, parse_locking_select, split_key, tables_read
 from ..sql.table_keys import TableKeys
 from ..text import DDL, has_keyword, masked, target_table, traits
 from .commands import Replay
@@ -203,11 +203,11 @@ class Locking:
         if self._takes_locks and (others := sorted(name for name in tables if not self._keys_of(name))):
             why = f"select_for_update() cannot lock {others[0]}, which is a virtual or internal table"
             raise StatementError(0, f"{why}: select the rows of an ordinary table instead", "unsupported")
-        return self._whole(tables)
+        return self._whole(tables, LOCKED if locks_no_keys(statement.sql) else LOCKED | KEY)
 
-    def _whole(self, candidates: Iterable[str]) -> list[RowLock]:
+    def _whole(self, candidates: Iterable[str], mode: int = LOCKED) -> list[RowLock]:
         """Return a lock on each of the names that is a table."""
-        return [RowLock(name, WHOLE, LOCKED) for name in sorted(candidates) if self._keys_of(name)]
+        return [RowLock(name, WHOLE, mode) for name in sorted(candidates) if self._keys_of(name)]
 
 
 def _may_have_skipped_rows(sql: str, table: TableKeys | None, rowcount: int) -> bool:

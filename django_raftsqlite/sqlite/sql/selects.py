@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 import apsw
 
 from ..entry import Parameters, Row
-from ..text import Token, cached_if_short, folded, outer_tokens, quoted
+from ..text import Token, cached_if_short, comments, folded, outer_tokens, quoted
 from .classify import markers
 
 _ROOT_PAGES = (
@@ -29,6 +29,12 @@ def locking_options(of: Iterable[str], *, no_key: bool) -> str:
     names = [Token("quoted" if name.startswith('"') else "word", name).name for name in of]
     listed = "".join(quote(name, safe="").replace("%", "=") + " " for name in names)  # Django interprets a %
     return f" /* raftsqlite: {'no key ' * no_key}of {listed}*/" if listed or no_key else ""
+
+
+def locks_no_keys(sql: str) -> bool:
+    """Return whether all markers of a SELECT stand for ``FOR NO KEY UPDATE``."""
+    options = (_OPTIONS.fullmatch(text) for _, text in comments(sql))
+    return sum(bool(each and each[1]) for each in options) == len(markers(sql))
 
 
 class LockingSelect(NamedTuple):

@@ -422,7 +422,7 @@ def test_a_job_keeps_its_lock_on_a_table_when_its_large_statements_lock_their_ro
 def test_a_rollback_to_a_savepoint_frees_the_rows_of_a_large_statement_and_keeps_the_others(site):
     job = paused(site, f"SELECT n FROM offer {FOR_UPDATE}", "SAVEPOINT s", LARGE, "UPDATE keyless SET n = 0")
     job.execute("ROLLBACK TO s")
-    assert [*site.holders().values()] == [{"item": {lock_modes.WHOLE: lock_modes.LOCKED}}]
+    assert [*site.holders().values()] == [{"item": {lock_modes.WHOLE: lock_modes.LOCKED | lock_modes.KEY}}]
 
 
 @pytest.mark.parametrize("yields", [True, False])
