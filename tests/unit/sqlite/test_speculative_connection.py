@@ -81,7 +81,7 @@ def test_it_never_commits(replica: Replica, speculative: SpeculativeConnection, 
     speculative.rollback()
     with pytest.raises(apsw.ConstraintError):
         speculative._connection.execute("INSERT INTO t(a) VALUES (3)")
-    with pytest.raises(StatementError, match="no dry run"):
+    with pytest.raises(StatementError, match="no transaction is active"):
         speculative.execute(statement("INSERT INTO t(a) VALUES (3)"))
     assert replica.rows("SELECT a FROM t") == [(1,)]
 
@@ -115,7 +115,7 @@ def test_a_transaction_that_sqlite_ended_is_over(speculative: SpeculativeConnect
     with pytest.raises(StatementError):
         speculative.execute(statement("INSERT OR ROLLBACK INTO t(a) VALUES (1)"))
     assert not speculative.in_transaction
-    with pytest.raises(StatementError, match="no dry run"):
+    with pytest.raises(StatementError, match="no transaction is active"):
         speculative.execute(statement("SELECT 1"))
     speculative.rollback()
 
