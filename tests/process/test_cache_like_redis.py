@@ -100,7 +100,8 @@ def test_random_calls_from_three_processes_give_the_answers_of_django_redis(tmp_
     with ExitStack() as stack:
         clients = [stack.enter_context(closing(Client(settings))) for _ in range(3)]
         for client in clients:
-            assert client("(locks := {}), (ours := caches['default']).get(0), (redis := caches['redis']).get(0)")
+            opened = client("(locks := {}), (ours := caches['default']).get(0), (redis := caches['redis']).get(0)")
+            assert opened == ({}, None, None)
         recent: list[str] = []
         for number in range(CALLS):
             call, client = random_call(chance), clients[number % 3]

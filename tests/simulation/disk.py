@@ -23,6 +23,8 @@ from .world import Process, World
 VFS_NAME = "simulated"
 SECTOR = 512
 AMPLE_BYTES = 2**40
+SURVIVING = ("nothing", "everything", "some", "prefix")
+"""Which of a file's unsynced changes survive a power failure."""
 _JULIAN_EPOCH_MS = 210_866_760_000_000
 
 
@@ -121,7 +123,7 @@ class Disk:
         changes = self._unsynced.get(path.stat().st_ino, [])
         for change in reversed(changes):
             _undo(content, change)
-        mode = chance.choice(["nothing", "everything", "some", "prefix"])
+        mode = chance.choice(SURVIVING)
         reached = chance.randrange(len(changes) + 1)
         for number, change in enumerate(changes):
             if mode == "nothing" or (mode == "prefix" and number > reached):

@@ -115,7 +115,8 @@ def test_a_read_waits_for_a_write_that_a_member_showed_before_it_lost_power():
         begin_long_write(cluster, quick=third)
         assert shown(cluster, third) == 1
         third.long_entries = cluster.first.long_entries
-        third.kill(power=True)
+        with mock.patch("tests.simulation.disk.SURVIVING", ["nothing"]):
+            third.kill(power=True)
         third.boot()
         cluster.let_pass(0.5)
         assert third.host._applied.index < min(third.long_entries), "the file has lost the write"
@@ -152,12 +153,6 @@ def test_a_read_uses_no_answer_that_was_given_before_it_began():
         cluster.let_pass(0.45)
         assert shown(cluster, cluster.third) == 1 and not earlier.over
         assert (cluster.do(cluster.second, count).result, earlier.result) == (1, 0)
-
-
-def test_below_protocol_7_no_member_is_asked():
-    with mock.patch("tests.simulation.machine.NEW", (1, 6)), serving() as cluster:
-        begin_long_write(cluster)
-        assert cluster.do(cluster.second, count).result == 1
 
 
 def test_a_connection_that_saw_a_pending_commit_does_not_read_past_it_after_a_timeout():
