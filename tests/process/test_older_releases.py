@@ -399,14 +399,14 @@ def test_nodes_go_back_to_the_previous_release_under_writes(tmp_path: Path, star
 
 
 def test_a_backup_takes_a_site_back_to_a_release_with_an_older_format(tmp_path: Path) -> None:
-    """As docs/upgrading.md says: empty directories, the old release, and a restore."""
+    """As docs/upgrading.md says: empty directories, an empty storage, the old release, and a restore."""
     site, backup = tmp_path / "site", str(tmp_path / "back.sqlite3")
     site.mkdir()
     run_site(PREVIOUS, site, [], ["CREATE TABLE t (n)", "INSERT INTO t VALUES (1)"])
     run_site(PRESENT, site, [], ["INSERT INTO t VALUES (2)"])
     run_site(PRESENT, site, [["raft", "backup", backup]], [])
     (site / "aside").mkdir()
-    for path in site.glob("db.sqlite3*"):
+    for path in [*site.glob("db.sqlite3*"), site / "storage"]:
         path.rename(site / "aside" / path.name)
     commands = [["raft", "restore", backup, "--yes"], ["raft", "backup"], ["raft", "drill"]]
     assert "[[1], [2]]" in run_site(PREVIOUS, site, commands, ["SELECT n FROM t"])[-1]
