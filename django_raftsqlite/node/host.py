@@ -237,7 +237,7 @@ class HostedNode(Calls):
         self._receipts = Receipts(driver, self._applied)
         self._member_lookup = None if config.discovery is None else MemberLookup(address, config.discovery, driver)
         self._preference = Preference(config, driver.transfer, reports.announce, self._member_lookup)
-        self._member_changes = MemberChangeSender(address, driver, self._preference.pause)
+        self._member_changes = MemberChangeSender(address, driver, reports, self._preference.pause)
         self._end_requests = EndRequests(address, self._transactions, driver, reports)
         self._aborts = Aborts(
             config, driver, reports, applier, complete=lambda: self._note.complete, report=self.progress

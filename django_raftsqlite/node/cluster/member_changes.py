@@ -5,30 +5,18 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
+from ...raft.member.leadership_transfer import CLOSE
 from ...raft.members import ChangeRefused, Members, Role
 from ..interfaces import NodePart, Tick
-from ..messages.members import ChangeAnswer, ChangeRequest, Message
+from ..messages.members import ChangeAnswer, ChangeRequest
 from ..threads import Latch
+from .member_reports import MemberReports
 
-"""The prefix of this module's message types."""
 RESEND_INTERVAL_SECONDS = 0.2
-
-
-class MembersPort(Protocol):
-    """The part of :class:`~django_raftsqlite.raft.driver.RaftDriver` that this module uses, on the loop thread."""
-
-    @property
-    def view(self) -> RaftView: ...
-
-    def change_members(self, make: Callable[[Members], Members], *, request: bytes) -> int: ...
-
-    def transfer(self, to: str | None) -> None: ...
-
-    def send(self, peer: str, message: Message) -> bool: ...
 
 
 class MemberChange(Latch[str | ChangeRefused]):
@@ -74,8 +62,12 @@ class MemberChangeSender(NodePart):
 
     prefix = "node.members_"
 
-    def __init__(self, address: str, raft: MembersPort, transferring: Callable[[], object]) -> None:
+    def __init__(
+        self, address: str, raft: RaftDriver, reports: MemberReports, transferring: Callable[[], object]
+    ) -> None:
         self._transferring = transferring
+        self._reports = reports
+        self._next_transfer = float("-inf")
         self._address = address
         self._raft = raft
         self._requests: dict[bytes, MemberChange] = {}
@@ -149,10 +141,7 @@ class MemberChangeSender(NodePart):
             return
         try:
             if verb == "transfer":
-                if address and address not in view.members.voters:
-                    raise ChangeRefused(f"{address} is not a voter, and cannot lead")
-                self._transferring()
-                self._raft.transfer(address or None)
+                self._transfer(address, view)
                 return
             if verb not in ("add", "remove"):
                 raise ValueError(f"no such change: {verb!r:.40}")
@@ -170,6 +159,29 @@ class MemberChangeSender(NodePart):
         except ChangeRefused as refused:
             self._reply(peer, token, refused=str(refused), again=refused.passing)
         self.tick()
+
+    def _transfer(self, address: str, view: RaftView) -> None:
+        """Try to hand over to ``address``, or to any voter. Raises ChangeRefused if none could take over.
+
+        Writes wait during an attempt, which lasts an election timeout. So they get as long between two attempts.
+        """
+        if address and address not in view.members.voters:
+            raise ChangeRefused(f"{address} is not a voter, and cannot lead")
+        successors = {address} if address else view.members.voters - {self._address}
+        if not successors:
+            raise ChangeRefused(f"{self._address} is the only voter, so no other member can lead")
+        if not any(
+            view.match.get(peer, 0) >= view.last_index - CLOSE and not (report.get("stuck") or report.get("suspect"))
+            for peer, report in self._reports.recent().items()
+            if peer in successors
+        ):
+            who = " and ".join(sorted(successors))
+            why = "a leader must be reachable, healthy and up to date. See `manage.py raft status`"
+            raise ChangeRefused(f"{who} cannot take over: {why}", passing=True)
+        if monotonic() >= self._next_transfer:
+            self._next_transfer = monotonic() + 2 * view.election_timeout
+            self._transferring()
+            self._raft.transfer(address or None)
 
     def _send_request(self, request: MemberChange, leader: str) -> None:
         message = ChangeRequest(
