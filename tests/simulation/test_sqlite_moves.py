@@ -7,7 +7,10 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.exceptions import Error
+from django_raftsqlite.node.apply import sqlite_move
 from django_raftsqlite.node.apply.confirmation import REPEATED_SECONDS, Confirmation
+from django_raftsqlite.node.integrity import divergence
+from django_raftsqlite.node.log.retention import Maintenance
 from django_raftsqlite.status import Demands, obstacles
 from django_raftsqlite.verdict import findings_of
 
@@ -126,6 +129,24 @@ def test_a_member_copies_the_database_if_nobody_has_kept_the_digests_that_it_mis
             machine.boot()
         settle(cluster)
         assert (rows(cluster, cluster.third), cluster.checks.snapshots) == ((3, 0), 1)
+
+
+def test_one_copy_is_enough_however_many_writes_arrive_while_it_is_made(monkeypatch):
+    for module, name, few in ((divergence, "KEPT", 4), (sqlite_move, "KEPT", 4), (sqlite_move, "DIGESTS_AT_ONCE", 2)):
+        monkeypatch.setattr(module, name, few)
+    install, copies = Maintenance.install, []
+    monkeypatch.setattr(Maintenance, "install", lambda *arguments: copies.append(arguments))
+    with scripted(differing=1) as cluster:
+        cluster.versions.install(cluster.third, THIRD)
+        for _ in range(8):
+            write(cluster, cluster.first)
+        cluster.third.boot()
+        cluster.wait(lambda: copies, 30.0, "a copy has arrived")
+        for _ in range(20):
+            write(cluster, cluster.first)
+        cluster.third.host._driver.call(install, *copies[0])
+        settle(cluster)
+        assert rows(cluster, cluster.third) == (28, 0)
 
 
 def test_a_minority_with_another_version_waits_for_the_reference():

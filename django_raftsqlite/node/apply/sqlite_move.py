@@ -73,6 +73,8 @@ class SqliteMove(NodePart):
         if leads and state.protocol >= REFERENCE_SINCE:
             self._choose(view, reports, state.reference)
             self._back_up(state.reference.since)
+        # A member that is copying the database needs the digests of all entries that the log holds for it.
+        self._applier.digests.kept_from = view.first_index if state.reference.moving else inf
         self._answer()
         confirmation.known = {at: known for at, known in confirmation.known.items() if at > state.applied_index}
         self._leader.hurries = confirmation.needed

@@ -6,6 +6,7 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
+from math import inf
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
@@ -15,7 +16,6 @@ from .suspect import FileHealth
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-"""The prefix of this module's message types."""
 KEPT = 8192
 """The number of recent log entries for which a node keeps the digest."""
 REQUEST_INTERVAL_SECONDS = 0.25
@@ -26,16 +26,17 @@ VOTE_TIMEOUT_SECONDS = 2.0
 class Digests:
     """A cache of the database's digest (a running hash of all changes) after each recent log entry.
 
-    The apply thread adds digests; any thread may read them.
+    The apply thread adds digests; any thread may read them, and set the index ``kept_from`` which all are kept.
     """
 
     def __init__(self) -> None:
         self._kept: OrderedDict[int, bytes] = OrderedDict()
+        self.kept_from = inf
 
     def add(self, index: int, digest: bytes) -> None:
         """Record the digest of the state after the entry ``index``."""
         self._kept[index] = digest
-        if len(self._kept) > KEPT:
+        while len(self._kept) > KEPT and next(iter(self._kept)) < self.kept_from:
             self._kept.popitem(last=False)
 
     def get(self, index: int) -> bytes | None:
