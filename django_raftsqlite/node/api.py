@@ -8,7 +8,7 @@ from enum import IntEnum
 from io import BufferedIOBase
 from math import inf
 from pathlib import Path
-from typing import IO, Any, Literal, NamedTuple, Protocol
+from typing import IO, TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from ..common.encryption import NO_KEY, KeyFile
 from ..common.protocols import NEWEST, OLDEST
@@ -26,6 +26,10 @@ from .events import Observer
 from .messages.locks import ANY_TABLE, Access, LockAnswer, LockCall, Owner
 from .requests import Request
 from .status_types import NodeStatus
+
+if TYPE_CHECKING:
+    from .rows.renewals import Renewals
+    from .watcher import WriteLockWatcher
 
 Availability = Literal["leader", "election", "down"]
 """Whether a node can write: it has a leader, it is about to get one, or neither."""
@@ -272,8 +276,8 @@ class Author(NamedTuple):
     """A description of the transaction, process and thread that opened a write session.
 
     A transaction opens a new session for each new attempt, and ``transaction`` is the id that those sessions
-    share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the :class:`Watcher` to notify
-    when other writers wait. The statements of a transaction that ``takes_locks`` get access sets.
+    share. ``age`` is the seconds since the transaction began. ``watcher`` is the id of the process's watcher, to
+    notify when other writers wait. The statements of a transaction that ``takes_locks`` get access sets.
 
     One that has already ``waited`` for some seconds gets its place in the queue back. One that ``needs_committed``
     does not run on top of COMMITs that are under way.
@@ -407,21 +411,6 @@ class WriteSession(_Session, Protocol):
         """
 
 
-class Watcher(Protocol):
-    """An object that notifies this process's idle transactions when they should give up the write lock."""
-
-    id: str
-
-    def watch(self, transaction: str, yield_lock: Callable[[], object], *, at_once: bool) -> None:
-        """Call ``yield_lock`` in another thread whenever this idle transaction keeps other writers waiting.
-
-        Without ``at_once``, the watching begins a moment later, so that a short transaction costs nothing.
-        """
-
-    def forget(self, transaction: str) -> None:
-        """Stop watching a transaction, if it is watched."""
-
-
 Renewed = tuple[int, Sequence[tuple[str, Sequence[Any]]]]
 """The leader's term, and the name of each owner that has lost its locks, with the lock manager's answer."""
 
@@ -442,16 +431,6 @@ class LockOwner(Protocol):
         """Release the locks, and wait a moment for that. Never raises."""
 
 
-class LockRenewer(Protocol):
-    """An object that keeps the row locks of this process's transactions from expiring."""
-
-    def add(self, name: str, owner: LockOwner) -> None:
-        """Renew an owner's locks from now on. Raises RuntimeError if no thread is available."""
-
-    def forget(self, name: str) -> None:
-        """Stop renewing an owner's locks, if it has any."""
-
-
 class Node(Protocol):
     """One node, shared by all connections of this process. Thread-safe."""
 
@@ -467,7 +446,7 @@ class Node(Protocol):
         """Read-only connections to the node's file."""
 
     @property
-    def watcher(self) -> Watcher:
+    def watcher(self) -> WriteLockWatcher:
         """The watcher of this process's transactions."""
 
     @property
@@ -479,7 +458,7 @@ class Node(Protocol):
         """The queue of this process's new read committed transactions."""
 
     @property
-    def renewals(self) -> LockRenewer:
+    def renewals(self) -> Renewals:
         """The renewer of this process's row locks."""
 
     def submit(
@@ -707,7 +686,7 @@ class Backend(Protocol):
         """Wait until one of a watcher's transactions should give up the write lock, and return its id.
 
         A transaction should do so when idle while other writers wait. ``watcher`` is the id of a process's
-        :class:`Watcher`. Return an empty string when the timeout expires.
+        watcher. Return an empty string when the timeout expires.
         """
 
     def kept_waiting(self, transaction: str, request: bytes) -> float: ...

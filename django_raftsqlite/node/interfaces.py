@@ -1,8 +1,8 @@
-"""The interfaces between a hosted node, its parts and Raft."""
+"""The interfaces between a hosted node and its parts."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ..raft.config import RaftView
@@ -11,7 +11,7 @@ from ..sqlite.entry import Outcome, RequestId
 from ..sqlite.errors import Distrust
 from ..sqlite.file.checksums import Expected
 from ..sqlite.replay.aborts import Abort
-from .messages.members import MemberReport, Message
+from .messages.members import MemberReport
 
 if TYPE_CHECKING:
     from .apply.stuck import Stuck
@@ -37,45 +37,6 @@ class NodePart:
 
     def on_message(self, peer: str, message: Any) -> None:
         """Handle a member's message. Raise KeyError, TypeError or ValueError if it is malformed."""
-
-
-class RaftPort(Protocol):
-    """The interface through which a node's components use Raft. The Raft driver implements it, as do simulations."""
-
-    @property
-    def view(self) -> RaftView: ...
-
-    @property
-    def has_quorum_contact(self) -> bool:
-        """Whether this member leads, and heard from a quorum so recently that no other leader can be elected yet."""
-
-    @property
-    def payload_term(self) -> int:
-        """The term of the newest entry that is not Raft's own, or a later term."""
-
-    def receiving(self, peer: str) -> float:
-        """Return the seconds since a peer last sent part of an incomplete message, or infinity if it never did.
-
-        A small value shows that the peer is alive while a large message is in transit.
-        """
-
-    def propose(self, payload: bytes) -> tuple[int, int] | None: ...
-
-    def awaited_by(self, peer: str) -> None:
-        """Send the current entries and their commit index to a peer without delay, because a caller there waits."""
-
-    def expect_protocol(self, protocol: int) -> None:
-        """Stop admitting new members until the protocol is raised to this version, which they might not support."""
-
-    def send(self, peer: str, message: Message) -> bool: ...
-
-    def index_confirmed_by(self, peer: str, term: int) -> int | None: ...
-
-    def read_index(self, done: Callable[[int | None], None]) -> None: ...
-
-    def grant_read_lease(self, peer: str, term: int) -> tuple[float, int] | None: ...
-
-    def release_read_lease(self, peer: str) -> None: ...
 
 
 class Host(Protocol):

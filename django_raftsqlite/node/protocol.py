@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
-from .interfaces import Host, NodePart, RaftPort, Tick
+from ..raft.driver import RaftDriver
+from .interfaces import Host, NodePart, Tick
 from .messages.members import MemberReport
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ class Protocol(NodePart):
         address: str,
         supported: tuple[int, int],
         host: Host,
-        raft: RaftPort,
+        raft: RaftDriver,
         member_reports: MemberReports,
         *,
         leader: Leader,

@@ -39,7 +39,10 @@ class WriteLockWatcher:
         self._closed = False
 
     def watch(self, transaction: str, yield_lock: Callable[[], object], *, at_once: bool) -> None:
-        """Call ``yield_lock`` whenever the transaction keeps other writers waiting. It must not hang or raise."""
+        """Call ``yield_lock`` whenever the transaction keeps other writers waiting. It must not hang or raise.
+
+        Without ``at_once``, the watching begins a moment later, so that a short transaction costs nothing.
+        """
         with self._mutex:
             self.id = self.id or secrets.token_bytes(8).hex()
             if self._thread is None and not self._closed:

@@ -438,8 +438,7 @@ class RaftDriver:
     @property
     def certificates(self) -> Certificates | None:
         """The TLS certificates in use; None without TLS."""
-        transport = self._transport
-        return None if transport is None or transport.tls_server is None else transport.certificates
+        return None if self._transport is None or self.config.certificate is None else self._transport.certificates
 
     @property
     def must_truncate(self) -> bool:

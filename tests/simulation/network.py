@@ -301,8 +301,6 @@ class Session:
 class Transport:
     """A substitute for :class:`django_raftsqlite.raft.net.transport.Transport` on the simulated network."""
 
-    tls_server = None
-
     def __init__(self, network: Network, config: Any, identity: Any, receiver: Receiver) -> None:
         process = network.world.process
         assert process is not None

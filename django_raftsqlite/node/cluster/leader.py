@@ -12,8 +12,9 @@ from ...common.clock import monotonic
 from ...common.protocols import CLOCK_SINCE
 from ...common.timing import RECLAIM_SECONDS
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
-from ..interfaces import Host, RaftPort
+from ..interfaces import Host
 from ..messages.locks import ANY_TABLE, Access
 from ..messages.members import (
     Barrier,
@@ -79,7 +80,7 @@ class Leader:
     def __init__(
         self,
         host: Host,
-        raft: RaftPort,
+        raft: RaftDriver,
         leader_client: LeaderClient,
         health: Health,
         *,

@@ -1,6 +1,5 @@
 """A node's communication with the leader: sending requests, lease claims and read barriers, and handling replies.
 
-The module reaches the consensus layer only through a small interface, so that a simulation can drive the code.
 Everything here runs on the node's loop thread.
 """
 
@@ -10,13 +9,14 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.entry import ItemKind, RequestId
 from ...sqlite.replay.wellformed import check_item
-from ..interfaces import Host, NodePart, RaftPort, Tick
+from ..interfaces import Host, NodePart, Tick
 from ..messages.locks import ANY_TABLE, Action
 from ..messages.members import (
     Barrier,
@@ -41,6 +41,7 @@ from ..telemetry.clocks import DeadlineClock, LogTime
 from ..threads import Applied, Latch
 from .health import Health, RequestRefused
 from .leader import Leader
+from .lease import LeaseQueue
 from .read_lease import ReadLeaseClient
 from .staleness import Staleness
 
@@ -64,50 +65,6 @@ class PendingItem(Latch[bool | RequestRefused]):
         self.origin = origin
         self.deadline = deadline
         self.kind = kind
-
-
-class LeasePort(Protocol):
-    """The interface of this node's queue for the write lease (:class:`~.lease.LeaseQueue`), for the loop thread."""
-
-    def granted(self, claim: bytes, index: int, term: int) -> bool:
-        """Accept the lease that the leader of ``term`` has granted. Return False if this node no longer needs it.
-
-        This node must apply the log up to ``index`` before a transaction begins.
-        """
-
-    def refused(self, claim: bytes, reason: str, text: str) -> None:
-        """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked")."""
-
-    def wanted_by_others(self, claim: bytes, run: float) -> bool:
-        """Handle the leader's notice that other requests are waiting for this node's write lease.
-
-        This node may begin transactions for another ``run`` seconds. If no transaction is running or waiting here,
-        release the lease and return False. The release is sent after the COMMITs that used the lease.
-
-        ``run`` is infinite if only requests for the application's cluster-wide locks wait. Transactions then continue
-        as usual, but an unused lease is released.
-        """
-
-    def lock_requested(self) -> None:
-        """Handle the leader's notice that a waiting request takes or releases a lock, rather than renews one."""
-
-    def held(self, who: str) -> None:
-        """Record ``who``, a description of the lease's holder, for the error message if a wait times out."""
-
-    def who(self) -> str | None:
-        """Describe, for messages, the transaction that has the write lock on this node, or return None."""
-
-    def spare(self) -> None:
-        """Release the lease if no transaction uses it, so that an autocommit write of this node need not wait.
-
-        The release is sent after the COMMITs that were sent under the lease.
-        """
-
-    def unsure(self) -> bool:
-        """Stop relying on the lease, because a new leader, or a reconnected one, may have no record of the grant.
-
-        Return whether the claim must be sent again, which is the case if a transaction is running or waiting.
-        """
 
 
 @dataclass(slots=True)
@@ -141,9 +98,9 @@ class LeaderClient(NodePart):
         self,
         address: str,
         host: Host,
-        raft: RaftPort,
+        raft: RaftDriver,
         requests: Requests,
-        lease: LeasePort,
+        lease: LeaseQueue,
         *,
         lease_timeout: float | None,
         applied: Applied,

@@ -8,10 +8,11 @@ from math import inf
 from ...common.clock import monotonic
 from ...common.timing import HINT_AGE_SECONDS, HINT_INTERVAL_SECONDS, MAX_STEP_SECONDS
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ...sqlite.entry import Item, ItemKind
 from ...sqlite.lock_modes import EVERYTHING
 from ...sqlite.replay.write_sets import lock_state_item
-from ..interfaces import Host, RaftPort
+from ..interfaces import Host
 from ..messages.locks import LockCall, Reply
 from ..messages.members import FromLeader, Resent, RowsAnswer, RowsCall, RowsHint, RowsRenewal
 from ..rows.hints import HintFile, encode_hints
@@ -32,7 +33,7 @@ class LeaderLocks:
     def __init__(
         self,
         host: Host,
-        raft: RaftPort,
+        raft: RaftDriver,
         sequencer: Sequencer,
         answer: Callable[[str, FromLeader], bool],
         hint_file: HintFile,

@@ -146,8 +146,8 @@ class LeaseQueue:
     release of a lease never overtakes a COMMIT that was sent under that lease.
 
     The callers' threads use :meth:`take`, :meth:`begin`, :meth:`finish`, :meth:`defer`, :meth:`committing`,
-    :meth:`leave` and :meth:`next_to_yield`, and any thread may call :meth:`end`. The class also implements
-    :class:`~.leader_client.LeasePort`, whose methods are for the loop thread.
+    :meth:`leave` and :meth:`next_to_yield`, and any thread may call :meth:`end`. The methods from
+    :meth:`granted` on are for the loop thread.
     """
 
     def __init__(
@@ -444,9 +444,13 @@ class LeaseQueue:
     def _drop(self) -> None:
         self._claim = self._index = self._ends = None
 
-    # LeasePort --------------------------------------------------------------------------------------------
+    # The loop thread --------------------------------------------------------------------------------------
 
     def granted(self, claim: bytes, index: int, term: int) -> bool:
+        """Accept the lease that the leader of ``term`` has granted. Return False if this node no longer needs it.
+
+        This node must apply the log up to ``index`` before a transaction begins.
+        """
         with self._mutex:
             if self._claim != claim:
                 return False
@@ -457,6 +461,7 @@ class LeaseQueue:
             return True
 
     def refused(self, claim: bytes, reason: str, text: str) -> None:
+        """Handle the refusal of a claim ("locked"), or the revocation of the lease ("revoked")."""
         with self._mutex:
             if self._claim != claim:
                 return
@@ -474,6 +479,14 @@ class LeaseQueue:
             self._next()
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
+        """Handle the leader's notice that other requests are waiting for this node's write lease.
+
+        This node may begin transactions for another ``run`` seconds. If no transaction is running or waiting here,
+        release the lease and return False. The release is sent after the COMMITs that used the lease.
+
+        ``run`` is infinite if only requests for the application's cluster-wide locks wait. Transactions then continue
+        as usual, but an unused lease is released.
+        """
         with self._mutex:
             if self._claim != claim or self._index is None:
                 return True
@@ -488,21 +501,32 @@ class LeaseQueue:
             return False
 
     def lock_requested(self) -> None:
+        """Handle the leader's notice that a waiting request takes or releases a lock, rather than renews one."""
         self._lock_requested = True
 
     def held(self, who: str) -> None:
+        """Record ``who``, a description of the lease's holder, for the error message if a wait times out."""
         self._elsewhere = who
 
     def who(self) -> str | None:
+        """Describe, for messages, the transaction that has the write lock on this node, or return None."""
         holder = self._holder
         return None if holder is None else str(holder)
 
     def spare(self) -> None:
+        """Release the lease if no transaction uses it, so that an autocommit write of this node need not wait.
+
+        The release is sent after the COMMITs that were sent under the lease.
+        """
         with self._mutex:
             if self._index is not None and self._holder is None and not self._waiting:
                 self._return()
 
     def unsure(self) -> bool:
+        """Stop relying on the lease, because a new leader, or a reconnected one, may have no record of the grant.
+
+        Return whether the claim must be sent again, which is the case if a transaction is running or waiting.
+        """
         with self._mutex:
             if self._holder is None and not self._waiting:
                 self._drop()

@@ -7,14 +7,13 @@ from collections.abc import Callable, Collection
 from ...common.clock import monotonic
 from ...common.timing import REPORT_INTERVAL_SECONDS
 from ...raft.config import RaftView
-from ..interfaces import Host, NodePart, RaftPort, Tick
+from ...raft.driver import RaftDriver
+from ..interfaces import Host, NodePart, Tick
 from ..messages.locks import Wait
 from ..messages.members import MemberReport, ProgressReport
 from ..telemetry.clocks import Clocks
 from .aborts import blocked_entry_in
 from .health import Health
-
-"""The type of the message that carries a report."""
 
 
 class MemberReports(NodePart):
@@ -25,7 +24,7 @@ class MemberReports(NodePart):
 
     prefix = "node.progress"
 
-    def __init__(self, address: str, host: Host, raft: RaftPort, health: Health, clocks: Clocks) -> None:
+    def __init__(self, address: str, host: Host, raft: RaftDriver, health: Health, clocks: Clocks) -> None:
         self._address = address
         self._host = host
         self._raft = raft

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from ...common.protocols import READ_LEASES_SINCE
 from ...raft.driver import RaftDriver
 from ..interfaces import Host
 from ..messages.members import BarrierAnswer
 
+if TYPE_CHECKING:
+    from ..attach.lease_page import PageWriter
+
 RENEW_SHARE = 0.4
 """The interval at which a lease that is in use is renewed, as a share of the lease's length."""
-
-
-class Page(Protocol):
-    """The shared memory in which the node's processes see the lease; see :class:`~..attach.lease_page.PageWriter`."""
-
-    @property
-    def valid(self) -> bool: ...
-
-    def was_used(self) -> bool: ...
 
 
 class ReadLeaseClient:
@@ -29,7 +23,7 @@ class ReadLeaseClient:
     ``wanted`` makes the next barrier ask, and ``renew`` must start such a barrier. Owned by the loop thread.
     """
 
-    def __init__(self, host: Host, driver: RaftDriver, page: Page) -> None:
+    def __init__(self, host: Host, driver: RaftDriver, page: PageWriter) -> None:
         self._host = host
         self._driver = driver
         self._page = page

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ..interfaces import NodePart, RaftPort
+from ...raft.driver import RaftDriver
+from ..interfaces import NodePart
 from ..messages.members import Receipt
 from ..threads import Applied
 
@@ -38,7 +39,7 @@ class Receipts(NodePart):
 
     prefix = "node.receipt"
 
-    def __init__(self, raft: RaftPort, applied: Applied) -> None:
+    def __init__(self, raft: RaftDriver, applied: Applied) -> None:
         self._raft = raft
         self._applied = applied
         self._waiters: list[_Waiter] = []

@@ -6,7 +6,7 @@ from collections import deque
 from math import inf
 
 from ...common.timing import LATE_TICK_SECONDS, SILENCE_MARGIN_SECONDS
-from ..interfaces import RaftPort
+from ...raft.driver import RaftDriver
 from .lease import UNUSABLE_LEASE_SECONDS
 from .sequencer import Lease
 
@@ -23,7 +23,7 @@ class Responsiveness:
     Times are monotonic seconds. Owned by the loop thread.
     """
 
-    def __init__(self, raft: RaftPort) -> None:
+    def __init__(self, raft: RaftDriver) -> None:
         self._raft = raft
         self._proposed: deque[tuple[int, float]] = deque(maxlen=REMEMBERED_ENTRIES)  # index and time
         self._ticked = -inf

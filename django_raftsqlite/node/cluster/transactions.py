@@ -9,9 +9,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.clock import monotonic
+from ...raft.driver import RaftDriver
 from ...sqlite.lock_modes import describe_key
 from ..api import Ended
-from ..interfaces import NodePart, RaftPort
+from ..interfaces import NodePart
 from ..messages.locks import ID_LENGTH, Wait
 from ..messages.members import EndAnswer, EndCommand
 from ..rows.lock_client import LockClient
@@ -19,7 +20,6 @@ from ..threads import Latch
 from .lease import LeaseQueue, WriteLockRequest
 from .member_reports import MemberReports
 
-"""The prefix of this module's message types."""
 SHOWN = 20
 """The most transactions that a node lists in a report."""
 REMEMBERED = 1000
@@ -169,7 +169,7 @@ class EndRequests(NodePart):
     prefix = "node.transactions_"
 
     def __init__(
-        self, address: str, transactions: Transactions, raft: RaftPort, member_reports: MemberReports
+        self, address: str, transactions: Transactions, raft: RaftDriver, member_reports: MemberReports
     ) -> None:
         self._raft = raft
         self._member_reports = member_reports

@@ -10,7 +10,8 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..interfaces import Host, NodePart, RaftPort, Tick
+from ...raft.driver import RaftDriver
+from ..interfaces import Host, NodePart, Tick
 from ..messages.members import DigestVote, MemberReport
 from .suspect import FileHealth
 
@@ -84,7 +85,7 @@ class Divergence(NodePart):
     prefix = "node.diverged_"
 
     def __init__(
-        self, address: str, digests: Digests, *, host: Host, raft: RaftPort, file_health: FileHealth
+        self, address: str, digests: Digests, *, host: Host, raft: RaftDriver, file_health: FileHealth
     ) -> None:
         self._host = host
         self._raft = raft

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
-from ..interfaces import RaftPort
+from ...raft.driver import RaftDriver
 from ..threads import Applied
 from .note import FileNote
 
@@ -30,7 +30,7 @@ def election_seconds(view: RaftView) -> float:
     return max(ELECTIONS * view.election_timeout, MIN_WAIT_SECONDS)
 
 
-def is_receiving(raft: RaftPort, view: RaftView) -> bool:
+def is_receiving(raft: RaftDriver, view: RaftView) -> bool:
     """Return whether a long message from a peer is still arriving.
 
     On a slow link, that may be a leader's first message, so a starting node should keep waiting for a leader.
@@ -50,7 +50,7 @@ class StartGate:
     """
 
     def __init__(
-        self, raft: RaftPort, leader_client: LeaderClient, applied: Applied, note: FileNote, *, takes_over: bool
+        self, raft: RaftDriver, leader_client: LeaderClient, applied: Applied, note: FileNote, *, takes_over: bool
     ) -> None:
         self._raft = raft
         self._leader_client = leader_client

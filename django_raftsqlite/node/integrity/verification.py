@@ -23,7 +23,6 @@ from .divergence import majority
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-"""The prefix of this module's message types."""
 NICENESS = 10
 
 

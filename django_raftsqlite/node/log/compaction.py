@@ -6,10 +6,11 @@ import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from ...common.clock import monotonic
 from ...raft.config import RaftView
+from ...raft.driver import RaftDriver
 from ..apply.applier import Applier
 from ..threads import Stopped, Worker
 
@@ -31,24 +32,6 @@ FAR = 4
 
 Such members then get a snapshot.
 """
-
-
-class LogPort(Protocol):
-    """The log operations that :class:`~django_raftsqlite.raft.driver.RaftDriver` provides. Loop thread."""
-
-    @property
-    def log_bytes(self) -> int: ...
-
-    def index_beyond(self, size: int) -> int: ...
-
-    def compact(self, index: int) -> None: ...
-
-    @property
-    def must_truncate(self) -> bool:
-        """Whether the log must be truncated regardless of size, so that a joining member gets a snapshot.
-
-        This is needed if the database has content that never passed through the log.
-        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +85,7 @@ class Compaction:
     """
 
     def __init__(
-        self, log: LogPort, *, entries: int, size: int, worker: Worker, applier: Applier, maintenance: Maintenance
+        self, log: RaftDriver, *, entries: int, size: int, worker: Worker, applier: Applier, maintenance: Maintenance
     ) -> None:
         self._worker = worker
         self._applier = applier

@@ -29,8 +29,6 @@ from .suspect_comparison import SuspectComparison
 
 logger = logging.getLogger("django_raftsqlite.node")
 
-"""The prefix of the snapshot message types."""
-
 
 class Maintenance(NodePart):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.

@@ -17,7 +17,7 @@ RETRY_SECONDS = 0.05
 
 
 class Renewals:
-    """An implementation of :class:`~..api.LockRenewer`, which answers for transactions while they idle or compute.
+    """The thread that keeps the row locks of this process's transactions from expiring while they idle or compute.
 
     Any thread may call the methods. The mutex guards only the start and the end of the thread, since the garbage
     collector may end a transaction at any point.
@@ -32,6 +32,7 @@ class Renewals:
         self._closed = False
 
     def add(self, name: str, owner: LockOwner) -> None:
+        """Renew an owner's locks from now on. Raises RuntimeError if no thread is available."""
         with self._mutex:
             if self._thread is None or not self._thread.is_alive():
                 thread = threading.Thread(target=self._run, name="raftsqlite-row-locks", daemon=True)
@@ -40,6 +41,7 @@ class Renewals:
             self._owners[name], self._added = owner, monotonic()
 
     def forget(self, name: str) -> None:
+        """Stop renewing an owner's locks, if it has any."""
         self._owners.pop(name, None)
 
     def close(self) -> None:

@@ -12,10 +12,13 @@ the commit index, and is answered only by a member whose log does not match.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from ..members import ID_BYTES, MAX_ADDRESS_LENGTH, MAX_MEMBERS
 from ..storage.log import MAX_ENTRY
+
+if TYPE_CHECKING:
+    from ..member.replica import Replica
 
 Message = dict[str, Any]
 
@@ -24,43 +27,6 @@ _INT64 = 2**63
 
 class ProtocolViolation(Exception):
     """A peer sent a message that no correct peer sends. The only consequence is that the connection is closed."""
-
-
-class MemberState(Protocol):
-    """The parts of the local member's Raft state that :class:`Filter` reads to check a message."""
-
-    @property
-    def term(self) -> int: ...
-    @property
-    def is_leader(self) -> bool: ...
-    @property
-    def leader(self) -> str | None:
-        """The leader of the current term, if known."""
-
-    @property
-    def commit_index(self) -> int: ...
-    @property
-    def first_index(self) -> int:
-        """The index of the log's first entry. All earlier entries are durably applied to the state machine."""
-
-    @property
-    def last_index(self) -> int: ...
-    @property
-    def seq(self) -> int:
-        """The sequence number of the newest request sent to any peer."""
-
-    @property
-    def leader_alive(self) -> bool:
-        """Whether this member has heard from the leader within the minimum election timeout.
-
-        On a leader, the value says whether a quorum was heard in that time.
-        """
-
-    def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at ``index``, or None if the log lacks the entry."""
-
-    def match(self, peer: str) -> int:
-        """Return the last index known to be on the peer's disk. Leader only."""
 
 
 def _is_int(value: object) -> bool:
@@ -194,7 +160,7 @@ class Filter:
         self._voters_term = -1
         self._reset_floor: dict[str, int] = {}
 
-    def incoming(self, peer: str, message: Message, state: MemberState) -> Message | None:
+    def incoming(self, peer: str, message: Message, state: Replica) -> Message | None:
         """Return the message in a form that is safe for pysyncobj, or None to drop it. Raises ProtocolViolation."""
         match message["type"]:
             case "append_entries":
@@ -209,7 +175,7 @@ class Filter:
             case _:
                 return message
 
-    def _append_entries(self, peer: str, message: Message, state: MemberState) -> Message | None:
+    def _append_entries(self, peer: str, message: Message, state: Replica) -> Message | None:
         if message["term"] < state.term:
             return None
         if message["term"] == state.term and (state.is_leader or state.leader not in (None, peer)):
@@ -220,7 +186,7 @@ class Filter:
         message["commit_index"] = min(message["commit_index"], verified)
         return message
 
-    def _next_node_idx(self, peer: str, message: Message, state: MemberState) -> Message | None:
+    def _next_node_idx(self, peer: str, message: Message, state: Replica) -> Message | None:
         if not state.is_leader or message["term"] != state.term:
             return None  # The reply belongs to an earlier leadership (audit R7).
         if message["success"] and message["next_node_idx"] - 1 > state.last_index:
@@ -236,7 +202,7 @@ class Filter:
         )
         return message
 
-    def _response_vote(self, peer: str, message: Message, state: MemberState) -> Message | None:
+    def _response_vote(self, peer: str, message: Message, state: Replica) -> Message | None:
         """Return the message if it is the peer's first vote in the current term, or else None (audit R12)."""
         if message["term"] != state.term:
             return None
@@ -247,7 +213,7 @@ class Filter:
         self._voters.add(peer)
         return message
 
-    def outgoing(self, message: Message, state: MemberState, *, transfer: bool) -> Message:
+    def outgoing(self, message: Message, state: Replica, *, transfer: bool) -> Message:
         """Add the fields that pysyncobj's outgoing message lacks, such as a reply's term, and return the message.
 
         ``transfer`` marks a vote request as part of a leadership transfer, so that voters accept the request although
@@ -269,7 +235,7 @@ class Filter:
         return message
 
 
-def _without_what_is_held(message: Message, state: MemberState) -> Message:
+def _without_what_is_held(message: Message, state: Replica) -> Message:
     """Return an append_entries without the leading entries that this log already holds.
 
     pysyncobj would treat such an overlap as a reason to truncate (audit R2). Skipping is safe: if the previous entry
@@ -294,7 +260,7 @@ def _without_what_is_held(message: Message, state: MemberState) -> Message:
     return message
 
 
-def _without_what_was_compacted(message: Message, state: MemberState) -> None:
+def _without_what_was_compacted(message: Message, state: Replica) -> None:
     """Remove from an append_entries the leading entries that this member has already truncated from its log.
 
     The message then continues from the log's first entry. If the message ends before that entry, the message becomes

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..storage.log import RaftLog
-from .filter import ANSWERS, PROMISES, REQUESTS, Filter, MemberState, Message
+from .filter import ANSWERS, PROMISES, REQUESTS, Filter, Message
 from .peers import Peers
+
+if TYPE_CHECKING:
+    from ..member.replica import Replica
 
 
 class Outbox:
@@ -27,7 +30,7 @@ class Outbox:
         log: RaftLog,
         peers: Peers,
         rules: Filter,
-        state: MemberState,
+        state: Replica,
         transmit: Callable[[str, dict[str, Any]], bool],
     ) -> None:
         self._log = log

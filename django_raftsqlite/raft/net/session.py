@@ -9,20 +9,22 @@ import socket
 import ssl
 from collections.abc import Mapping
 from math import inf
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ...common.addresses import split_address
-from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameEncoder, FrameError
+from .frames import KEEPALIVE, MAX_FRAME, FrameDecoder, FrameError
 from .handshake import (
     Certificate,
     Handshake,
     HandshakeError,
-    Identity,
     NotMember,
     NotYetKnown,
     OutOfTurn,
     Unfit,
 )
+
+if TYPE_CHECKING:
+    from .transport import Transport
 
 logger = logging.getLogger("django_raftsqlite.raft")
 
@@ -41,50 +43,6 @@ class PeerFault(Exception):
     """A peer sent a message that no correct member would send, which ends the session. The text is for the log."""
 
 
-class Hub(Protocol):
-    """The interface that a session needs from the owning transport. All methods run on the loop thread."""
-
-    identity: Identity
-    encoder: FrameEncoder
-    corked: bool
-    """Whether outgoing messages are buffered until :meth:`Session.flush`."""
-
-    @property
-    def tls_server(self) -> ssl.SSLContext | None:
-        """The TLS context for accepted connections; None without TLS."""
-
-    @property
-    def tls_client(self) -> ssl.SSLContext | None:
-        """The TLS context for outgoing connections; None without TLS."""
-
-    def admit(self, session: Session) -> str | None:
-        """Register a new connection, and return the reason to refuse the connection, or None."""
-
-    def opened(self, session: Session) -> None:
-        """Handle a completed handshake. ``session.peer`` is set from now on."""
-
-    def unfit(self, peer: str, why: str) -> bool:
-        """Record that a peer was refused as incompatible or unknown, and return whether the reason is new.
-
-        The peer retries every second, so only a new reason is worth logging.
-        """
-
-    def dial_soon(self, peer: str) -> None:
-        """Dial ``peer`` soon. The peer has just tried to connect to this node, and so is probably running again."""
-
-    def ended(self, session: Session) -> None:
-        """Handle the end of a session that had completed its handshake. No further messages are sent or received."""
-
-    def deliver(self, session: Session, message: dict[str, Any]) -> None:
-        """Handle one message from the peer. Raises PeerFault."""
-
-    def settle(self) -> None:
-        """Finish handling the messages from one read of the socket, and send the buffered replies."""
-
-    def released(self, session: Session) -> None:
-        """Forget a connection whose socket is closed or closing, whether or not its handshake was completed."""
-
-
 class Session(asyncio.Protocol):
     """One connection to another node. ``dial`` is the dialled member, or None for an accepted connection.
 
@@ -96,10 +54,10 @@ class Session(asyncio.Protocol):
     whether one side rejected the other. If the dialled member answered that this node is not a member,
     ``excluded_at`` is the index of the configuration that shows so; otherwise it is 0.
 
-    A session belongs to the loop thread.
+    A session belongs to the loop thread, and to the transport ``hub``.
     """
 
-    def __init__(self, hub: Hub, timeout: float, *, dial: str | None = None) -> None:
+    def __init__(self, hub: Transport, timeout: float, *, dial: str | None = None) -> None:
         self._hub = hub
         self._timeout = timeout
         self._dial = dial
@@ -114,6 +72,7 @@ class Session(asyncio.Protocol):
         self._released = False
         self.remote = dial or "?"
         self.peer: str | None = None
+        self.newest = 0  # the newest version of the protocol that the peer speaks
         self.failure: str | None = None
         self.refused = self.timed_out = False
         self.excluded_at = 0
@@ -136,7 +95,7 @@ class Session(asyncio.Protocol):
             self.close(refusal)
             return
         self._deadline = self._loop.call_later(self._timeout, self._too_slow)
-        context = self._hub.tls_server if self._dial is None else self._hub.tls_client
+        context = self._hub.certificates.server if self._dial is None else self._hub.certificates.client
         if context is None:
             self._greet(None)
         else:
@@ -314,29 +273,8 @@ class Session(asyncio.Protocol):
             if self._deadline is not None:
                 self._deadline.cancel()
             self._decoder.limit = MAX_FRAME
-            self.peer = handshake.peer
-            self._hub.opened(self)
-
-    @property
-    def newest(self) -> int:
-        """The newest version of the protocol that the peer speaks."""
-        return 0 if self._handshake is None else self._handshake.newest
-
-    @property
-    def member(self) -> bytes:
-        """The peer's member id, which was generated with the peer's log."""
-        assert self._handshake is not None
-        return self._handshake.member
-
-    @property
-    def same_cluster(self) -> bool:
-        """Whether the peer belongs to this node's cluster, as far as both knew when the session began."""
-        return self._handshake is not None and self._handshake.same_cluster
-
-    @property
-    def warnings(self) -> tuple[str, ...]:
-        """The harmless differences between the two nodes' environments, each of which the transport logs once."""
-        return () if self._handshake is None else self._handshake.warnings
+            self.peer, self.newest = handshake.peer, handshake.newest
+            self._hub.opened(self, handshake)
 
     def _claim(self, handshake: Handshake) -> str:
         """Return a prefix for log messages with the address that the other side claims; "" if this node dialled."""

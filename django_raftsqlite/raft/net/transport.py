@@ -8,7 +8,6 @@ import errno
 import logging
 import random
 import socket
-import ssl
 from collections.abc import Mapping
 from dataclasses import replace
 from math import inf
@@ -21,7 +20,7 @@ from ..clock import until_multiple
 from ..config import RaftConfig
 from .certificates import Certificates
 from .frames import FrameEncoder, FrameError
-from .handshake import Identity, dials
+from .handshake import Handshake, Identity, dials
 from .resolver import Resolver
 from .session import Session, handshake_timeout, logger
 
@@ -78,7 +77,7 @@ class Receiver(Protocol):
 
 
 class Transport:
-    """The connections of one member, with at most one session per peer. Implements :class:`~.session.Hub`.
+    """The connections of one member, with at most one session per peer.
 
     Of two members, the one with the greater address dials, and retries with growing delays. The other member dials
     once at startup: that connection is refused, but prompts the first member to retry at once. A node that has no
@@ -117,16 +116,6 @@ class Transport:
         self._handshake_timeout = handshake_timeout(config.election_timeout)
         self._dial_timeouts: dict[str, float] = {}  # longer timeouts for peers whose last handshake timed out
         self._silence = max(1.0, 6 * config.election_timeout)
-
-    @property
-    def tls_server(self) -> ssl.SSLContext | None:
-        """The TLS context for connections that this node accepts from now on; None without TLS."""
-        return self.certificates.server
-
-    @property
-    def tls_client(self) -> ssl.SSLContext | None:
-        """The TLS context for connections that this node opens from now on; None without TLS."""
-        return self.certificates.client
 
     @property
     def connected(self) -> frozenset[str]:
@@ -246,7 +235,7 @@ class Transport:
             self.corked = False
             self.flush()
 
-    # Methods that sessions call (session.Hub)
+    # Methods that sessions call
 
     def admit(self, session: Session) -> str | None:
         """Register a new connection, and return the reason to refuse the connection, or None.
@@ -260,7 +249,7 @@ class Transport:
             strangers[0].close(f"{MAX_STRANGERS} others came before it authenticated")
         return "this node stops" if self._closing else None
 
-    def opened(self, session: Session) -> None:
+    def opened(self, session: Session, handshake: Handshake) -> None:
         """Register an authenticated session and notify the receiver, after closing the peer's old one (audit T1)."""
         peer = session.peer
         assert peer is not None
@@ -271,16 +260,16 @@ class Transport:
         self._unfit.pop(peer, None)
         extra = {"raft_event": "session_began", "raft_node": self._config.address, "raft_member": peer}
         logger.info("A session with %s began", peer, extra=extra)
-        for text in session.warnings:
+        for text in handshake.warnings:
             if (peer, text) not in self._logged:
                 self._logged.add((peer, text))
                 logger.warning("%s: %s", peer, text)
-        self._receiver.on_connected(peer, session.member, session.same_cluster)
+        self._receiver.on_connected(peer, handshake.member, handshake.same_cluster)
 
     def unfit(self, peer: str, why: str) -> bool:
         """Record that a peer was refused as incompatible or unknown, and notify the receiver.
 
-        Return whether the reason is new since the peer's last session.
+        Return whether the reason is new since the peer's last session. Only a new one is worth logging.
         """
         before, _ = self._unfit.get(peer, ("", 0.0))
         self._unfit[peer] = why, asyncio.get_running_loop().time()
