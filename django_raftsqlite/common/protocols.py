@@ -52,7 +52,7 @@ TRIED_SINCE = 3
 CLOCK_TOKENS_SINCE = 4
 """Fencing tokens continue from the wall clock after a restore."""
 ABORT_RECORDS_SINCE = 4
-"""The cluster can abort a request. Once the log has held an abort record, every member must support this version."""
+"""The cluster can abort a request."""
 ORPHANS_SINCE = 4
 """A transaction can commit after it has inserted the missing parent of orphaned rows."""
 REPEATED_SINCE = 4

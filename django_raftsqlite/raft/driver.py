@@ -8,12 +8,12 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 import msgpack
 
 from ..common import files
-from ..common.protocols import ABORT_RECORDS_SINCE, FLAT_SINCE
+from ..common.protocols import FLAT_SINCE
 from ..common.shortages import is_shortage
 from .config import RaftConfig, RaftView
 from .delivery import Delivery, Listener
@@ -35,6 +35,8 @@ from .storage.log import LogFault, RaftLog, StateMismatch
 from .thread import LoopThread, lower_switch_interval
 
 logger = logging.getLogger("django_raftsqlite.raft")
+
+T = TypeVar("T")
 
 _RESCHEDULE_MARGIN_SECONDS = 0.001
 """The precision of the driver's timers.
@@ -160,12 +162,12 @@ class RaftDriver:
         The entry is committed when ``on_commit`` receives this index with this term. If the index arrives with
         another term, the entry is lost. Raises ValueError for a payload that is empty or larger than MAX_ENTRY.
         """
-        if self._replica is None or self._failed is not None or self._stopping:
+        if (replica := self._running) is None:
             return None
         try:
-            place = self._replica.propose(payload)
+            place = replica.propose(payload)
         except LogFault as fault:
-            self._fail(str(fault))
+            self.fail(str(fault))
             return None
         if place is not None:
             self._want_settle()
@@ -176,8 +178,7 @@ class RaftDriver:
 
         Nothing happens unless this member leads.
         """
-        self._with_replica(lambda replica: replica.move(step, subject, payload))
-        self._want_settle()
+        self._handle(lambda replica: replica.move(step, subject, payload))
 
     @property
     def abort_records(self) -> Sequence[AbortRecord]:
@@ -236,20 +237,18 @@ class RaftDriver:
         the read (ReadIndex, Raft thesis section 6.4). ``done`` is never called before this method returns.
         """
         answer = self._delivery.read(done)
-        if self._replica is None or self._failed is not None or self._stopping:
+        if (replica := self._running) is None:
             answer(None)
         else:
             try:
-                self._replica.read_index(answer)
+                replica.read_index(answer)
             except LogFault as fault:
-                self._fail(str(fault))
+                self.fail(str(fault))
         self._want_settle()
 
     def index_confirmed_by(self, peer: str, term: int) -> int | None:
         """Return a read index at once, if ``peer`` and this leader are a majority in ``term``, and otherwise None."""
-        if self._replica is None or self._failed is not None or self._stopping:
-            return None
-        return self._replica.index_confirmed_by(peer, term)
+        return self._routinely(lambda replica: replica.index_confirmed_by(peer, term))
 
     @property
     def read_lease(self) -> ReadLease:
@@ -258,10 +257,7 @@ class RaftDriver:
 
     def grant_read_lease(self, peer: str, term: int) -> tuple[float, int] | None:
         """Grant a read lease if possible; see :meth:`~.member.leases.Grants.grant`."""
-        granted: list[tuple[float, int] | None] = [None]
-        self._with_replica(lambda replica: granted.append(replica.grants.grant(peer, term)))
-        self._want_settle()
-        return granted[-1]
+        return self._handle(lambda replica: replica.grants.grant(peer, term))
 
     def release_read_lease(self, peer: str) -> None:
         """Let commits proceed without a peer that has ended its read lease."""
@@ -341,7 +337,7 @@ class RaftDriver:
         try:
             return query(self._log)
         except LogFault as fault:
-            self._fail(str(fault))
+            self.fail(str(fault))
             return default
 
     @property
@@ -382,9 +378,7 @@ class RaftDriver:
             if self._replica is not None:
                 self._replica.membership.sessions_stale = self._replica.eventful = True
             return False
-        begun: list[bool] = []
-        self._with_replica(lambda replica: begun.append(replica.installation.begin(index, term, known)))
-        return begun == [True]
+        return bool(self._with_replica(lambda replica: replica.installation.begin(index, term, known)))
 
     def members_at(self, index: int) -> bytes:
         """Return the cluster's configuration at ``index``, encoded to be sent with a snapshot; empty if unknown."""
@@ -407,13 +401,13 @@ class RaftDriver:
         The change is complete when that index is committed with the current term. ``request`` identifies the
         operator's request across retries. Raises ChangeRefused, also if this member does not lead.
         """
-        if self._replica is None or self._failed is not None or self._stopping:
+        if (replica := self._running) is None:
             raise ChangeRefused("this node does not lead the cluster", passing=True)
-        self._replica.eventful = True
+        replica.eventful = True
         try:
-            index = self._replica.membership.change(make, request=request)
+            index = replica.membership.change(make, request=request)
         except LogFault as fault:
-            self._fail(str(fault))
+            self.fail(str(fault))
             raise ChangeRefused(str(fault)) from fault
         self._want_settle()
         return index
@@ -424,16 +418,14 @@ class RaftDriver:
         ``found`` means "found a cluster": if true, a node that has no cluster starts one with those addresses.
         ``search`` describes any problem with the lookup.
         """
-        self._with_replica(lambda replica: replica.membership.meet(named, found=found, search=search))
-        self._want_settle()
+        self._handle(lambda replica: replica.membership.meet(named, found=found, search=search))
 
     def transfer(self, to: str | None) -> None:
         """Start handing leadership to the voter ``to``, or to the most suitable voter if ``to`` is None.
 
         Only a leader does anything. The view shows whether the leadership transfer succeeds.
         """
-        self._with_replica(lambda replica: replica.leadership_transfer.begin(to))
-        self._want_settle()
+        self._handle(lambda replica: replica.leadership_transfer.begin(to))
 
     @property
     def certificates(self) -> Certificates | None:
@@ -458,16 +450,14 @@ class RaftDriver:
 
     def installed(self, index: int, term: int) -> None:
         """Resume delivering entries after the snapshot at ``index`` and ``term``, which is now on disk."""
-        self._with_replica(lambda replica: replica.installation.done(index, term))
-        self._want_settle()
+        self._handle(lambda replica: replica.installation.done(index, term))
 
     def install_failed(self) -> None:
         """Cancel the installation of a snapshot that failed without changing the database file.
 
         The delivery of entries continues as before :meth:`begin_install`.
         """
-        self._with_replica(lambda replica: replica.installation.failed())
-        self._want_settle()
+        self._handle(lambda replica: replica.installation.failed())
 
     def expect_protocol(self, protocol: int) -> None:
         """Stop admitting new members while this leader raises the cluster's protocol version to ``protocol``.
@@ -537,13 +527,6 @@ class RaftDriver:
         """Whether this leader is about to hand over its leadership, so that new proposals should wait briefly."""
         return self._replica is not None and self._failed is None and self._replica.leadership_transfer.yielding
 
-    def fail(self, reason: str) -> None:
-        """Stop taking part in the cluster, because the node cannot continue for the given reason.
-
-        The role becomes "failed", and the sessions, the port and the log are closed.
-        """
-        self._fail(reason)
-
     # Life cycle (thread.LoopOwner)
 
     async def on_start(self) -> None:
@@ -553,8 +536,6 @@ class RaftDriver:
         log.synced = self._listener.on_sync
         check_members(config, log)
         check_decision(log, self._applied)
-        if log.had_abort_records:
-            self._supported = max(self._supported, ABORT_RECORDS_SINCE)
         if config.listens:
             lower_switch_interval()
             self._transport = Transport(config, self._identity(log, frozenset(config.others), fresh=True), self)
@@ -691,51 +672,56 @@ class RaftDriver:
 
     def on_connected(self, peer: str, member_id: bytes, same_cluster: bool) -> None:
         self._settle_if_wanted()  # The listener must see the end of a replaced session, to resend what that lost.
-        self._with_replica(lambda replica: replica.connected(peer, member_id, same_cluster=same_cluster))
-        self._want_settle()
+        self._handle(lambda replica: replica.connected(peer, member_id, same_cluster=same_cluster))
 
     def on_disconnected(self, peer: str) -> None:
-        self._with_replica(lambda replica: replica.disconnected(peer))
-        self._want_settle()
+        self._handle(lambda replica: replica.disconnected(peer))
 
     def on_refused(self, peer: str, why: str | None) -> None:
-        self._with_replica(lambda replica: replica.refused(peer, why))
-        self._want_settle()
+        self._handle(lambda replica: replica.refused(peer, why))
 
     def on_dns_problem(self, problem: str | None) -> None:
-        self._with_replica(lambda replica: replica.note_dns_problem(problem))
-        self._want_settle()
+        self._handle(lambda replica: replica.note_dns_problem(problem))
 
     def on_not_member(self, peer: str, index: int) -> None:
-        self._with_replica(lambda replica: replica.membership.on_not_member(peer, index))
-        self._want_settle()
+        self._handle(lambda replica: replica.membership.on_not_member(peer, index))
 
-    def _with_replica(self, step: Callable[[Replica], object]) -> None:
+    @property
+    def _running(self) -> Replica | None:
+        """The replica, unless the member has not started, has failed or is stopping."""
+        return None if self._failed is not None or self._stopping else self._replica
+
+    def _handle(self, event: Callable[[Replica], T]) -> T | None:
+        """Call ``event(replica)``, and then have its messages sent and its commits delivered."""
+        result = self._with_replica(event)
+        self._want_settle()
+        return result
+
+    def _with_replica(self, step: Callable[[Replica], T]) -> T | None:
         if self._replica is not None:
             self._replica.eventful = True
-        self._routinely(step)
+        return self._routinely(step)
 
-    def _routinely(self, step: Callable[[Replica], object]) -> None:
+    def _routinely(self, step: Callable[[Replica], T]) -> T | None:
         """Call ``step(replica)``, for work that cannot change the member's role, term or peers.
 
         Unlike :meth:`_with_replica`, this does not make :meth:`settle` check for such changes, and so is cheaper. If
         ``step`` raises, the member enters the failed role.
         """
-        if self._replica is None or self._failed is not None or self._stopping:
-            return
         try:
-            step(self._replica)
+            return None if (replica := self._running) is None else step(replica)
         except Exception as error:
             self.on_error(error)
+            return None
 
     def on_error(self, error: Exception) -> None:
         """Enter the failed role, because ``error`` has left the member's state in memory unreliable."""
         if self._failed is None:
             self.ran_short = is_shortage(error)
         if isinstance(error, LogFault):
-            self._fail(str(error))
+            self.fail(str(error))
         else:
-            self._fail(f"{'a lack of resources' if self.ran_short else 'an internal error'}: {error!r}")
+            self.fail(f"{'a lack of resources' if self.ran_short else 'an internal error'}: {error!r}")
             logger.error("The consensus module failed", exc_info=error)
 
     def on_message(self, peer: str, message: dict[str, Any]) -> None:
@@ -744,10 +730,10 @@ class RaftDriver:
             if self._replica is not None and self._replica.belongs(peer):
                 self._listener.on_message(peer, message)
             return
-        if self._replica is None or self._failed is not None or self._stopping:
+        if (replica := self._running) is None:
             return
         try:
-            self._replica.receive(peer, message)
+            replica.receive(peer, message)
         except (LogFault, MemoryError) as error:
             self.on_error(error)
         except ProtocolViolation as violation:
@@ -767,8 +753,7 @@ class RaftDriver:
         """Schedule the next tick for the member's next deadline, or in half a heartbeat while truncating the log."""
         if self._timer is not None:
             self._timer.cancel()
-        replica = self._replica
-        if replica is None or self._failed is not None or self._stopping:
+        if (replica := self._running) is None:
             return
         truncating = replica.first_index < self._truncate_at
         self._due = self.loop.time() + (self.config.heartbeat / 2 if truncating else replica.next_tick_delay)
@@ -817,8 +802,6 @@ class RaftDriver:
                 replica.eventful = False
                 self._routinely(self._check_removal)
                 self._follow_contacts()
-                if replica.log.had_abort_records:
-                    self.require_protocol(ABORT_RECORDS_SINCE)
             self._deliver()
             if replica is not None and (eventful or replica.eventful):
                 self._announce()
@@ -849,10 +832,10 @@ class RaftDriver:
     def _check_removal(self, replica: Replica) -> None:
         self.removed = replica.admission.removed
         if self.removed is not None:
-            self._fail(self.removed)
+            self.fail(self.removed)
 
     def _expect(self) -> None:
-        replica = None if self._failed is not None or self._stopping else self._replica
+        replica = self._running
         self._thread.expect(replica is not None and replica.awaits_acknowledgement)
 
     def _deliver(self) -> None:
@@ -861,7 +844,7 @@ class RaftDriver:
             self._run_calls()  # Newly queued calls can join the work that waited for these commits.
             try:
                 if (problem := delivery.deliver_entries()) is not None:
-                    self._fail(problem)
+                    self.fail(problem)
             except MemoryError as error:
                 self.on_error(error)
         # Send after on_commit: an entry proposed there carries the commit index, which saves a separate message.
@@ -876,7 +859,7 @@ class RaftDriver:
             return
         assert self._replica is not None
         failed = self._failed
-        current = self._replica.condition.place if failed is None else (failed.role, failed.term)
+        current = self._replica.place if failed is None else (failed.role, failed.term)
         if current == self._announced_view:
             return
         self._announced_view = current
@@ -889,7 +872,7 @@ class RaftDriver:
         except Exception:
             logger.exception("The callback for a change of role failed")
 
-    def _fail(self, reason: str) -> None:
+    def fail(self, reason: str) -> None:
         """Enter the failed role. Earlier acknowledgements and votes remain valid, and no new ones are sent."""
         if self._failed is not None or self._replica is None or self._stopping:  # Everything is closed anyway.
             return

@@ -105,7 +105,7 @@ def test_a_fault_that_is_found_while_a_member_stops_leaves_nothing_open(
     close = Transport.close
 
     async def close_late(transport: Transport) -> None:
-        driver._fail("the last entry")
+        driver.fail("the last entry")
         closed.append(transport)
         await close(transport)
 

@@ -1,7 +1,4 @@
-"""One member of a Raft cluster. Threads, sockets and asyncio are left to the transport and the driver.
-
-:class:`MemberCondition` describes the member's state to the driver and the other parts of the node.
-"""
+"""One member of a Raft cluster. Threads, sockets and asyncio are left to the transport and the driver."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ from .leadership_transfer import LeadershipTransfer, Reluctance
 from .leases import Grants, ReadLease
 from .membership import Membership
 from .reads import Done, ReadIndex, ReadRounds
-from .roundtrips import Pings, RoundTrips
+from .roundtrips import RoundTrips
 
 IDLE_TICK_HEARTBEATS = 4
 """The longest interval between two ticks of an idle member, measured in heartbeat intervals."""
@@ -34,6 +31,14 @@ _DEADLINE_MARGIN_SECONDS = 0.0001
 """The margin by which a tick is scheduled after a deadline, so that the tick finds the deadline expired."""
 NOTE_INTERVAL_SECONDS = 1.0
 """The interval at which the commit index is saved to disk. After a power failure the saved index may be that old."""
+
+
+Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
+"""A summary of a member's state, which the driver compares to detect changes that the node must learn of.
+
+The fields are the role, the term, the leader, the connected peers, whether this leader has committed an entry of its
+term, the members, whether the node awaits admission, and a description of any problem.
+"""
 
 
 class Replica:
@@ -49,10 +54,9 @@ class Replica:
     entries are held back. ``receiving(peer)`` returns the seconds since bytes of an incomplete message arrived.
 
     The public parts are ``admission``, ``bootstrapping`` and ``membership`` (the cluster's members),
-    ``leadership_transfer``, ``installation`` (snapshots), ``read_lease``, ``grants`` and
-    ``holders`` (read leases), and ``condition`` (the member's visible state). Sessions, the outbox, elections, reads
-    and pings are private. A message that promises durability is only sent after :meth:`flush` or :meth:`tick` has
-    synced the log.
+    ``leadership_transfer``, ``installation`` (snapshots), and ``read_lease``, ``grants`` and ``holders`` (read
+    leases). Sessions, the outbox, elections, reads and pings are private. A message that promises durability is only
+    sent after :meth:`flush` or :meth:`tick` has synced the log.
 
     ``eventful`` becomes true after a message, a tick or a change of the sessions, since each may change the current
     role, term, leader or members. Proposals and reads do not set the flag. The driver resets the flag.
@@ -119,14 +123,6 @@ class Replica:
             reluctance=self._reluctance,
         )
         self._rounds = ReadRounds(self._reads, self._raft, self._peers, self._outbox, heartbeat=config.heartbeat)
-        self._pings = Pings(
-            config,
-            self._raft,
-            self._peers,
-            self._outbox,
-            round_trips=self._round_trips,
-            reluctance=self._reluctance,
-        )
         self.leadership_transfer = LeadershipTransfer(self._raft, self._peers, self._reluctance)
         self.membership = Membership(
             config,
@@ -145,16 +141,6 @@ class Replica:
             config.address, self._raft, self._peers, membership=self.membership, round_trips=self._round_trips
         )
         self.holders = self._raft.holders
-        self.condition = MemberCondition(
-            config,
-            self._raft,
-            self._peers,
-            admission=self.admission,
-            bootstrapping=self.bootstrapping,
-            elections=self._elections,
-            prevote=self._pre_vote,
-            round_trips=self._round_trips,
-        )
         self.review()
 
     # State that the filter and the driver read
@@ -244,11 +230,6 @@ class Replica:
             return 0.0
         majority = self._round_trips.to_majority(self.members.voters - {self.config.address})
         return (self._round_trips.to(self.leader) or 0.0) + (majority or 0.0)
-
-    @property
-    def view(self) -> RaftView:
-        """This member's current state in the cluster: role, term, leader, members and log indexes."""
-        return self.condition.view
 
     # Sessions
 
@@ -349,7 +330,7 @@ class Replica:
                 self._elections.follower_alive(peer, clock.now())
                 outbox.send(peer, {"type": "pong"})
             elif kind == "pong":
-                self._pings.answered(peer, message["re"])
+                self._on_pong(peer, message["re"])
             else:
                 self._handle(peer, kind, message)
         finally:
@@ -429,7 +410,7 @@ class Replica:
         self._last_tick = now
         self._work = True
         self._count_bytes(now)
-        self._pings.tick(now)
+        self._ping(now)
         self._rounds.resend(now)
         if now - self._noted > NOTE_INTERVAL_SECONDS:
             self._noted = now
@@ -441,6 +422,20 @@ class Replica:
             self.membership.sessions_stale = True
         self.membership.tick(now)
 
+    def _ping(self, now: float) -> None:
+        """Ping the peers whose round trip is due to be measured."""
+        for peer in self._peers.recognised:
+            if self._round_trips.due(peer, now) and self._outbox.send(peer, {"type": "ping"}):
+                self._round_trips.ping_sent(peer, self._outbox.seq, now)
+
+    def _on_pong(self, peer: str, seq: int) -> None:
+        """Handle the pong for ping ``seq``, and update the election timeout unless the settings fix the timeout."""
+        self._round_trips.answered(peer, seq, clock.now())
+        if not self.config.fixed_timeout:
+            others = self.members.voters - {self.config.address}
+            timeout = self._round_trips.election_timeout(others, self.config.election_timeout)
+            self._raft.min_election_timeout = self._reluctance.timeout = timeout
+
     def _count_bytes(self, now: float) -> None:
         """Treat the bytes of incomplete messages as proof that the senders are alive.
 
@@ -450,7 +445,7 @@ class Replica:
         for peer in self._peers.sessions:
             silence = self._receiving(peer)
             if silence < self._raft.min_election_timeout and self._elections.bytes_arrived(peer, now - silence):
-                self._pings.send(peer)
+                self._outbox.send(peer, {"type": "ping"})
 
     def resume_admissions(self) -> None:
         """Resume admitting members, because the cluster's protocol version has been raised."""
@@ -574,38 +569,7 @@ class Replica:
         if self._pre_vote.term is not None and self._pre_vote.term <= self.term:
             self._pre_vote.end()
 
-
-Place = tuple[str, int, str | None, frozenset[str], bool, Members, bool, str | None]
-"""A summary of a member's state, which the driver compares to detect changes that the node must learn of.
-
-The fields are the role, the term, the leader, the connected peers, whether this leader has committed an entry of its
-term, the members, whether the node awaits admission, and a description of any problem.
-"""
-
-
-class MemberCondition:
-    """A read-only description of a member's state, computed from the member's parts."""
-
-    def __init__(
-        self,
-        config: RaftConfig,
-        raft: Consensus,
-        peers: Peers,
-        *,
-        admission: Admission,
-        bootstrapping: Bootstrapping,
-        elections: Elections,
-        prevote: PreVote,
-        round_trips: RoundTrips,
-    ) -> None:
-        self._address = config.address
-        self._raft = raft
-        self._peers = peers
-        self._admission = admission
-        self._bootstrapping = bootstrapping
-        self._elections = elections
-        self._pre_vote = prevote
-        self._round_trips = round_trips
+    # The state that the node sees
 
     @property
     def place(self) -> Place:
@@ -613,8 +577,7 @@ class MemberCondition:
 
         The driver compares this tuple after every event, so computing the tuple must be cheap.
         """
-        raft = self._raft
-        log = raft.log
+        raft, log = self._raft, self.log
         fault = log.fault
         if fault:
             role = "failed"
@@ -636,28 +599,28 @@ class MemberCondition:
             connected,
             fault is None and raft.established,
             log.members,
-            self._admission.waiting,
+            self.admission.waiting,
             problem,
         )
 
     def _problem(self) -> str | None:
         """Return the reason why this node is not a member or the cluster has no leader, or None."""
-        if self._admission.waiting:
-            unheard = None if self._peers.sessions else self._refusals(self._admission.contacts)
-            return self._admission.problem or self._admission.search or unheard
-        if callers := self._bootstrapping.callers():
+        if self.admission.waiting:
+            unheard = None if self._peers.sessions else self._refusals(self.admission.contacts)
+            return self.admission.problem or self.admission.search or unheard
+        if callers := self.bootstrapping.callers():
             return (
                 f"this node is empty, but {min(callers)} lists it as a member, so it does not start a new "
                 f'cluster. To rejoin, write OPTIONS["join"] = ["{min(callers)}"] instead of "peers" and delete the '
-                f"directory {self._raft.log.path.parent}. To start over, stop the old members first"
+                f"directory {self.log.path.parent}. To start over, stop the old members first"
             )
-        if missing := self._bootstrapping.missing():
+        if missing := self.bootstrapping.missing():
             lacking = ", ".join(sorted(missing))
             why = self._refusals(missing)
             text = f"the cluster starts when all its founders are up at the same time, and is waiting for {lacking}"
             return f"{text} ({why})" if why else text
         lacks = self._elections.missing_entries() if self._raft.leader is None else None
-        return self._admission.problem or self._lost_disks() or self._refusals(self._raft.log.members) or lacks
+        return self.admission.problem or self._lost_disks() or self._refusals(self.log.members) or lacks
 
     def _refusals(self, peers: Container[str]) -> str | None:
         refused = {peer: why for peer, why in self._peers.refusals.items() if peer in peers}
@@ -671,9 +634,9 @@ class MemberCondition:
         """
         if self._raft.leader is not None or len(self._peers.sessions) == len(self._peers.recognised):
             return None
-        members = self._raft.log.members
+        members = self.log.members
         strange = members.voters & (self._peers.sessions.keys() - self._peers.recognised)
-        away = members.voters - self._peers.sessions.keys() - {self._address}
+        away = members.voters - self._peers.sessions.keys() - {self.config.address}
         if not strange or members.quorum(members.voters - strange - away):
             return None
         who = " and ".join(sorted(strange))
@@ -690,10 +653,9 @@ class MemberCondition:
     @property
     def view(self) -> RaftView:
         """The member's current state in the cluster, with the log indexes of this member and of the peers."""
-        raft = self._raft
-        log = raft.log
+        raft, log = self._raft, self.log
         role, term, leader, connected, established, members, waiting, problem = self.place
-        others = [member.address for member in members if member.address != self._address]
+        others = [member.address for member in members if member.address != self.config.address]
         return RaftView(
             role=role,
             term=term,

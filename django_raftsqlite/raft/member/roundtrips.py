@@ -1,19 +1,9 @@
-"""The round-trip times to the other members, and the election timeout that is derived from these times.
-
-:class:`RoundTrips` does the bookkeeping, and :class:`Pings` sends pings to the peers.
-"""
+"""The round-trip times to the other members, and the election timeout that is derived from these times."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
-
-from .. import clock
-from ..config import RaftConfig
-from ..engine.consensus import Consensus
-from ..engine.outbox import Outbox
-from ..engine.peers import Peers
-from .leadership_transfer import Reluctance
 
 ROUND_TRIP_FACTOR = 10.0
 """The number of round trips in an election timeout: "an order of magnitude" (Raft paper section 5.6)."""
@@ -106,42 +96,3 @@ class RoundTrips:
         """
         trip = self.to_majority(others) or 0.0
         return max(least, min(ROUND_TRIP_FACTOR * trip, MAX_TIMEOUT_SECONDS))
-
-
-class Pings:
-    """Pings the peers, feeds the replies to :class:`RoundTrips`, and adjusts the election timeout."""
-
-    def __init__(
-        self,
-        config: RaftConfig,
-        raft: Consensus,
-        peers: Peers,
-        outbox: Outbox,
-        *,
-        round_trips: RoundTrips,
-        reluctance: Reluctance,
-    ) -> None:
-        self._config = config
-        self._raft = raft
-        self._peers = peers
-        self._outbox = outbox
-        self._round_trips = round_trips
-        self._reluctance = reluctance
-
-    def tick(self, now: float) -> None:
-        """Ping the peers that are due."""
-        for peer in self._peers.recognised:
-            if self._round_trips.due(peer, now) and self.send(peer):
-                self._round_trips.ping_sent(peer, self._outbox.seq, now)
-
-    def send(self, peer: str) -> bool:
-        """Ping a peer, and return whether the ping was sent."""
-        return self._outbox.send(peer, {"type": "ping"})
-
-    def answered(self, peer: str, seq: int) -> None:
-        """Handle the pong for ping ``seq``, and update the election timeout unless the settings fix the timeout."""
-        self._round_trips.answered(peer, seq, clock.now())
-        if not self._config.fixed_timeout:
-            others = self._raft.log.members.voters - {self._config.address}
-            timeout = self._round_trips.election_timeout(others, self._config.election_timeout)
-            self._raft.min_election_timeout = self._reluctance.timeout = timeout
