@@ -30,7 +30,7 @@ from .cluster.aborts import Aborts
 from .cluster.groupcommit import GroupCommit
 from .cluster.health import RequestRefused
 from .cluster.leader_client import LeaderClient, PendingItem
-from .cluster.lease import Behind, LeaseQueue, WriteLockDenied, WriteLockRequest, take_write_lock
+from .cluster.lease import Behind, LeaseQueue, WriteLockRequest, take_write_lock
 from .cluster.member_changes import MemberChange, MemberChangeSender
 from .cluster.member_reports import MemberReports
 from .cluster.receipts import MAX_WAIT_SECONDS as LONGEST_FOR_RECEIPTS
@@ -321,7 +321,7 @@ class Calls:
             self._measures.metrics.waited(monotonic() - began)
             if granted is None:
                 raise self._not_granted(write_lock)
-            if isinstance(granted, WriteLockDenied):
+            if isinstance(granted, RequestRefused):
                 raise self._refused(granted)
             write_lock.meets_locks = self._leader_client.row_locks.has_locks
             return LocalSession(
@@ -508,7 +508,7 @@ class Calls:
         if self._file_health.suspect is not None:
             raise suspect_node(self._file_health.suspect)
         answer: Latch[Truncation | Exception] = Latch()
-        self._driver.call(self._maintenance.truncate, answer.set)
+        self._driver.call(self._maintenance.compaction.truncate, answer.set)
         result = answer.wait(self._deadline_clock.until(self._deadline_clock.now() + timeout))
         if isinstance(result, Stopped):
             raise HostLost(f"process {os.getpid()} no longer hosts this node")
@@ -672,7 +672,7 @@ class Calls:
             self._opening.add(opening.origin)
         self._leader_client.open_origin(opening)
 
-    def _refused(self, refused: RequestRefused | WriteLockDenied) -> Error | LeaseLost:
+    def _refused(self, refused: RequestRefused) -> Error | LeaseLost:
         return of_refusal(refused, self.view, self.config.address, self._busy.anywhere())
 
     def _unavailable(self, what: str) -> Unavailable:

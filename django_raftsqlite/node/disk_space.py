@@ -158,7 +158,7 @@ class DiskSpace(NodePart):
         self._ample = all(budget.margin >= AMPLE_BYTES for budget in self._budgets.values())
         own, report = self._budgets.get(self._address), reports[self._address]
         if own is not None:
-            self._maintenance.limit_log(self._log_limit)
+            self._maintenance.compaction.disk_limit = self._log_limit
             if report is not self._announced and self._pending(self._announced) > max(own.margin // 32, 0):
                 self._announced = report
                 self._member_reports.report_soon()

@@ -20,7 +20,6 @@ from ..sqlite.errors import StatementError
 from .api import Conflict, Ended, LeaseLost, NeedsDryRun
 from .cluster.health import RequestRefused
 from .cluster.leader import waits_for_copies
-from .cluster.lease import WriteLockDenied
 from .integrity.suspect import unavailable as suspect
 
 
@@ -60,9 +59,7 @@ def raise_unless_done(outcome: Outcome) -> None:
             )
 
 
-def of_refusal(
-    refused: RequestRefused | WriteLockDenied, view: RaftView, address: str, busy: object = None
-) -> Error | LeaseLost:
+def of_refusal(refused: RequestRefused, view: RaftView, address: str, busy: object = None) -> Error | LeaseLost:
     """Return the error for a request that the leader or this node refused, and that is certainly not in the log."""
     if refused.reason in _OF_THIS_NODE:
         return _OF_THIS_NODE[refused.reason](str(refused))

@@ -164,7 +164,7 @@ class HostedNode(Calls):
         self._events = Events(config.observers, name=name)
         self._file_health = FileHealth(config, self, self._events)
         self._note = FileNote(config)
-        machine, suspect = open_machine(config, self._note, self._file_health.noted)
+        machine, suspect = open_machine(config, self._note, self._file_health.mark.suspect)
         self._measures, self._catching_up = Measures(config, self._events), CatchingUp()
         self._lease_queue = LeaseQueue(self, self._measures.metrics.lease_held.observe, config.lease_timeout)
         self._arbiter = WriterArbiter(SpeculativeConnection(config.name, config.registrars, durable=config.durable))
@@ -212,7 +212,7 @@ class HostedNode(Calls):
             read_lease=ReadLeaseClient(self, driver, self._lease_page),
             hint_file=HintFile(config.folder, config.mode),
         )
-        leader = leader_client.leader
+        self._leader = leader = leader_client.leader
         self._transactions = Transactions(self._lease_queue, leader_client.row_locks, self._row_waits)
         self._serving = Serving(
             config,
@@ -386,10 +386,10 @@ class HostedNode(Calls):
         self._aborts.follow_log()
         self._applier.put(index, term, payload)
         self._disk_space.on_commit(index, len(payload))
-        self._leader_client.on_committed(index)
+        self._leader.on_committed(index)
 
     def on_events(self) -> None:
-        self._leader_client.on_events()
+        self._leader.on_events()
         if self._has_waiters():
             self._waited = monotonic()
             if self._idle:
@@ -425,7 +425,7 @@ class HostedNode(Calls):
     def _row_waits(self) -> list[Wait]:
         """Return who waits for which rows, by the leader's latest account."""
         if self.view.role == "leader":
-            return list(islice(self._leader_client.leader.row_locks.manager.waits(), MAX_LOCKS))
+            return list(islice(self._leader.row_locks.manager.waits(), MAX_LOCKS))
         return self._member_reports.recent().get(self.view.leader or "", {}).get("row_waits", [])
 
     def order_verification(self) -> None:
@@ -539,8 +539,7 @@ class HostedNode(Calls):
 
     def _tick_telemetry(self, tick: Tick) -> None:
         self._slow_reads.tick(tick.view.members.by_address.keys() - {self.config.address}, tick.reports)
-        version = self._applier.state.base.version
-        self._measures.tick(self._serving.when_caught_up, version=version, applied=self._applied.index)
+        self._measures.tick(self._applier.state.base.version, self._serving.start_gate.caught_up_at)
         own: MemberReport = {"applied": self._applied.index, "receiving": self._maintenance.receiving}
         self._catching_up.tick({**tick.reports, self.config.address: own}, tick.view.commit_index)
 
@@ -564,15 +563,15 @@ class HostedNode(Calls):
         applying = self._busy.here() is not None or any(report.get("applying") for report in reports.values())
         behind = self._applied.index < view.last_index
         if self._overdue_locks.tick_is_due(now, counting=view.role == "leader" and not applying, behind=behind):
-            self._leader_client.leader.tick_locks()
+            self._leader.tick_locks()
         if now - self._expired > EXPIRE_INTERVAL_SECONDS:
             self._expired, state = now, self._applier.state
             # Origins expire by commits, so an idle cluster would propose this for ever.
             if state.counts["origins"] > ORIGINS_KEPT and state.base.version != self._swept:
                 self._swept = state.base.version
-                self._leader_client.leader.expire_origins()
+                self._leader.expire_origins()
             if state.counts["parted"]:
-                self._leader_client.leader.expire_parts()
+                self._leader.expire_parts()
 
     def _update_successors(self) -> None:
         sound = self.suspect is None and self._health.stuck is None

@@ -179,24 +179,14 @@ class ProcessNode:
             )
 
         with tracing.span(tracing.LEASE_WAIT, self.config):
-            return self._begin(begin, deadline, pragmas, nowait=nowait)
-
-    def _begin(
-        self,
-        begin: Callable[[Backend, float], BackendSession],
-        deadline: float,
-        pragmas: Mapping[str, int],
-        *,
-        nowait: bool,
-    ) -> ProcessSession:
-        if nowait and not self.origin.opened:
-            # Opening the origin may block as long as another transaction holds the lease, which nowait must report at
-            # once. COMMIT could not open the origin either, because opening waits for the lease to end.
-            self._backends.call_idempotent(begin, deadline).rollback()
-        self.request_sender.need_origin(deadline)
-        return ProcessSession(
-            self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas
-        )
+            if nowait and not self.origin.opened:
+                # Opening the origin may block as long as another transaction holds the lease, which nowait must
+                # report at once. COMMIT could not open the origin either, because opening waits for the lease to end.
+                self._backends.call_idempotent(begin, deadline).rollback()
+            self.request_sender.need_origin(deadline)
+            return ProcessSession(
+                self._backends, self.request_sender, self._backends.call_idempotent(begin, deadline), pragmas
+            )
 
     def require_content(self) -> None:
         """Wait until a new node has caught up with its cluster for the first time, or raise Unavailable.
@@ -212,7 +202,7 @@ class ProcessNode:
         except Unavailable:
             raise
         except OperationalError:
-            pass  # the host has ended, or its release lacks this call; the read itself checks again
+            pass  # the host has ended; the read itself checks again
 
     def read_barrier(self, *, timeout: float) -> None:
         self._call(lambda backend, left: backend.read_barrier(timeout=left), timeout)

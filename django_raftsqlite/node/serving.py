@@ -53,8 +53,8 @@ class Serving(NodePart):
     Waiting is right during an election. In a long outage, waiting writes would occupy all of the web server's threads
     and starve the pages that only read. A sent request is never abandoned early, since its outcome would be unknown.
 
-    The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick`, :meth:`when_caught_up` and
-    :meth:`availability`. Any thread may call the others. ``unavailable`` builds the error for a given text.
+    The loop thread calls :meth:`begin`, :meth:`on_view`, :meth:`tick` and :meth:`availability`. Any thread may call
+    the others. ``unavailable`` builds the error for a given text.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Serving(NodePart):
         self._clock = clock
         self._unavailable = unavailable
         self._read_gate = ReadGate(note, applier.applied)
-        self._start_gate = StartGate(driver, leader_client, applier.applied, note, takes_over=takes_over)
+        self.start_gate = StartGate(driver, leader_client, applier.applied, note, takes_over=takes_over)
         self._had_leader = False
         self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
 
@@ -91,7 +91,7 @@ class Serving(NodePart):
         The Raft log must be open.
         """
         self._read_gate.begin(self._config.address, self._driver, self._leader_client.barrier)
-        self._start_gate.begin(self._config.address)
+        self.start_gate.begin(self._config.address)
         self._outage = None
         self.on_view(self._driver.view)
 
@@ -100,7 +100,7 @@ class Serving(NodePart):
 
         The outage's timer restarts when a majority becomes reachable again, so that calls wait for the election.
         """
-        self._start_gate.on_view(view)
+        self.start_gate.on_view(view)
         if view.role == "leader" or view.leader in view.connected:
             self._outage, self._had_leader = None, True
             return
@@ -120,11 +120,7 @@ class Serving(NodePart):
         if self._outage is not None and is_receiving(self._driver, tick.view):
             self._outage = self._outage._replace(since=self._clock.now())
         self._read_gate.tick()
-        self._start_gate.tick(tick.view)
-
-    def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
-        """Call ``listener`` with the leader's commit index once the node has applied that index after starting."""
-        self._start_gate.when_caught_up(listener)
+        self.start_gate.tick(tick.view)
 
     # ---- calls that need the leader
 
@@ -183,7 +179,7 @@ class Serving(NodePart):
         left = self.countdown(timeout)
         self._await_complete_file(left)
         self.require_content(left, await_leader=True)
-        if not self._start_gate.wait(left, unless=self._cannot_apply):
+        if not self.start_gate.wait(left, unless=self._cannot_apply):
             raise self._unavailable(
                 "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
                 f"log index {self._applier.applied.index}; `manage.py raft status` shows the progress)"
@@ -195,7 +191,7 @@ class Serving(NodePart):
         ``left`` returns the remaining seconds. Without ``await_leader``, the wait ends early if no leader appears.
         With it, the wait continues, because the other initial members may still be starting.
         """
-        gate = self._start_gate
+        gate = self.start_gate
         if self._note.new and not gate.wait(
             left, unless=lambda: self._cannot_apply() or (gate.gave_up and not await_leader)
         ):

@@ -210,8 +210,8 @@ class Stopped(Exception):
 class Worker:
     """A thread for jobs that would block the loop thread on the disk.
 
-    The thread runs the jobs one at a time, and passes their results to the driver's loop. A long job checks
-    ``stopping`` regularly, and raises :class:`Stopped` when that flag is true.
+    The thread runs the jobs one at a time, and passes their results to the driver's loop. A long job calls
+    :meth:`check_stopping` regularly.
     """
 
     def __init__(self, name: str, driver: RaftDriver) -> None:
@@ -243,6 +243,11 @@ class Worker:
             outlives_shortages(self._driver.call)(done, result)
 
         self._jobs.put(both)
+
+    def check_stopping(self) -> None:
+        """Raise Stopped if the running job should end."""
+        if self.stopping:
+            raise Stopped
 
     def close(self, timeout: float | None = None) -> None:
         """End the thread: wait up to ``timeout`` seconds for the running job, and drop the queued jobs."""

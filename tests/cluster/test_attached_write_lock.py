@@ -50,7 +50,7 @@ def test_a_process_that_takes_over_the_hosting_does_not_wait_for_a_leader(trio, 
         node.backend().close(hand_over=False)
         node.close()
     eventually(lambda: attached.hosting, "the attached process hosts the node")
-    assert attached.backend()._serving._start_gate.open
+    assert attached.backend()._serving.start_gate.open
     attached.close()
     trio.restart(number)
-    assert not trio.host(number)._serving._start_gate.open
+    assert not trio.host(number)._serving.start_gate.open

@@ -198,19 +198,15 @@ class Leader:
 
         The entry has no effect if the log already has an archive.
         """
-        self._have_archive(Item(ItemKind.BEGIN_ARCHIVE, name))
+        self._submit_if_leading(b"begin archive", Item(ItemKind.BEGIN_ARCHIVE, name))
 
     def leave_archive(self, former: bytes, name: bytes, last: int) -> None:
         """As the leader, propose to archive the log under ``name`` from now on, instead of under ``former``.
 
         This is needed when another cluster has also written to the archive ``former``, after the log index ``last``.
         """
-        self._have_archive(Item(ItemKind.LEAVE_ARCHIVE, former + name + last.to_bytes(8, "big")))
-
-    def _have_archive(self, item: Item) -> None:
-        if self.view.role == "leader" and self.view.established:
-            self.sequencer.submit(QueuedItem(b"begin archive", item, False, "", float("inf")))
-            self.dispatch()
+        item = Item(ItemKind.LEAVE_ARCHIVE, former + name + last.to_bytes(8, "big"))
+        self._submit_if_leading(b"begin archive", item)
 
     def tick_locks(self) -> None:
         """As the leader, propose an extra log entry so that locks can expire in an idle cluster.
@@ -222,22 +218,16 @@ class Leader:
 
     def expire_parts(self, request: bytes = b"expire parts") -> None:
         """As the leader, propose to remove the stored parts of large transactions whose authors stopped sending."""
-        if self.view.role == "leader" and self.view.established:
-            payload: bytes = msgpack.packb([PARTS_IDLE_MILLISECONDS])
-            item = Item(ItemKind.EXPIRE_PARTS, payload)
-            self.sequencer.submit(QueuedItem(request, item, False, "", float("inf")))
-            self.dispatch()
+        item = Item(ItemKind.EXPIRE_PARTS, msgpack.packb([PARTS_IDLE_MILLISECONDS]))
+        self._submit_if_leading(request, item)
 
     def expire_origins(self) -> None:
         """As the leader, propose to forget the writing processes (origins) that have stopped sending requests.
 
         An origin is closed only after both a long time and many commits have passed since its last request.
         """
-        if self.view.role == "leader" and self.view.established:
-            payload: bytes = msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS])
-            item = Item(ItemKind.EXPIRE_ORIGINS, payload)
-            self.sequencer.submit(QueuedItem(b"expire", item, False, "", float("inf")))
-            self.dispatch()
+        item = Item(ItemKind.EXPIRE_ORIGINS, msgpack.packb([IDLE_VERSIONS, IDLE_MILLISECONDS]))
+        self._submit_if_leading(b"expire", item)
 
     def use_protocol(self, protocol: int, confirm: Callable[[], bool]) -> None:
         """As the leader, propose that the cluster switch to this protocol version.
@@ -245,15 +235,20 @@ class Leader:
         ``confirm`` is called just before the entry is proposed, and returns whether all members support the version.
         """
         self._confirm_protocol = confirm
-        payload: bytes = msgpack.packb([protocol])
-        item = Item(ItemKind.PROTOCOL, payload)
-        self.sequencer.submit(QueuedItem(b"protocol", item, False, "", float("inf")))
-        self.dispatch()
+        self._submit(b"protocol", Item(ItemKind.PROTOCOL, msgpack.packb([protocol])))
 
     def use_sqlite(self, build: str, moving: bool) -> None:
         """As the leader, propose a :class:`~...sqlite.tables.Reference`."""
         payload: bytes = msgpack.packb([build, moving])
-        self.sequencer.submit(QueuedItem(payload, Item(ItemKind.REFERENCE, payload), False, "", float("inf")))
+        self._submit(payload, Item(ItemKind.REFERENCE, payload))
+
+    def _submit_if_leading(self, request: bytes, item: Item) -> None:
+        if self.view.role == "leader" and self.view.established:
+            self._submit(request, item)
+
+    def _submit(self, request: bytes, item: Item) -> None:
+        """Queue an item of the leader's own, unless one with the id ``request`` is under way."""
+        self.sequencer.submit(QueuedItem(request, item, False, "", float("inf")))
         self.dispatch()
 
     def long_commit(self) -> tuple[float, str] | None:

@@ -355,17 +355,6 @@ class LeaderClient(NodePart):
         else:
             handle(peer, message)
 
-    def on_events(self) -> None:
-        """As the leader, propose the queued writes. Call this after the loop has handled all pending events.
-
-        Writes that arrived together can then share a log entry.
-        """
-        self.leader.on_events()
-
-    def on_committed(self, index: int) -> None:
-        """Notify the leader component that an entry is committed, so that the next entry can be proposed."""
-        self.leader.on_committed(index)
-
     @property
     def waits(self) -> bool:
         """Whether a request, lease claim or read barrier is pending, so that :meth:`tick` must be called often."""

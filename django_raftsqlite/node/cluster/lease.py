@@ -18,6 +18,7 @@ from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, Yields
 from ..interfaces import Host
 from ..telemetry.utilization import Utilization
 from ..threads import Applied, Latch
+from .health import RequestRefused
 from .write_lock_timer import WriteLockTimer
 
 UNUSABLE_LEASE_SECONDS = 0.1
@@ -27,26 +28,14 @@ The limit applies only while other nodes wait for the lease.
 """
 
 
-class WriteLockDenied(Exception):
-    """The refusal of the write lock.
-
-    ``reason`` is "locked"; "ended" if the transaction was ended while waiting; or "failed", "suspect", "stuck" or
-    "stopped" if this node accepts no requests.
-    """
-
-    def __init__(self, reason: str, text: str) -> None:
-        super().__init__(text)
-        self.reason = reason
-
-
 class Behind(Exception):
     """Raised when a transaction gets the write lock, but times out waiting for this node to catch up on the log."""
 
 
-class WriteLockRequest(Latch[int | WriteLockDenied]):
+class WriteLockRequest(Latch[int | RequestRefused]):
     """A transaction's request for the write lock, and the transaction's state while it holds that lock.
 
-    A waiting thread receives the log index that must be applied first, or a :class:`WriteLockDenied`. Points in time
+    A waiting thread receives the log index that must be applied first, or a :class:`RequestRefused`. Points in time
     are monotonic seconds. The following attributes describe the transaction:
 
     - ``who`` is a description for messages ("node 127.0.0.1:7101, process 4711"), and ``author`` the owner.
@@ -307,7 +296,7 @@ class LeaseQueue:
                 return False
             write_lock.ended = why
             if self._remove(write_lock):
-                write_lock.set(WriteLockDenied("ended", why))
+                write_lock.set(RequestRefused("ended", why))
             else:
                 self._lose(write_lock, why)
             if self._holder is write_lock:
@@ -475,7 +464,7 @@ class LeaseQueue:
             ]
             for write_lock in given_up:
                 self._remove(write_lock)
-                write_lock.set(WriteLockDenied(reason, text))
+                write_lock.set(RequestRefused(reason, text))
             self._next()
 
     def wanted_by_others(self, claim: bytes, run: float) -> bool:
@@ -549,13 +538,13 @@ class LeaseQueue:
 
 def take_write_lock(
     lease_queue: LeaseQueue, write_lock: WriteLockRequest, applied: Applied, left: Callable[[], float]
-) -> int | WriteLockDenied | None:
+) -> int | RequestRefused | None:
     """Queue for the write lock, and wait until it is granted and this node has applied the grant's index.
 
     If other nodes wait while this node is still catching up, they get the lease first, after
     :data:`UNUSABLE_LEASE_SECONDS`. That delay doubles each time, so that a slow node eventually gets the write lock.
 
-    Return the log index, or a :class:`WriteLockDenied`. ``left()`` returns the seconds that remain. If the time runs
+    Return the log index, or a :class:`RequestRefused`. ``left()`` returns the seconds that remain. If the time runs
     out, return None before the grant, and raise Behind after it. Raises LeaseTimeout if a NOWAIT request would
     have to wait.
     """

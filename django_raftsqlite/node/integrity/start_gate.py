@@ -57,9 +57,9 @@ class StartGate:
         self._applied = applied
         self._note = note
         self._waived = takes_over
-        self._requested = self._caught_up = False
-        self._committed: int | None = None
-        self._listeners: list[Callable[[int | None], None]] = []
+        self._requested = False
+        self._committed: int | None = None  # the first known leader's commit index
+        self.caught_up_at: int | None = None  # that commit index, once the node has applied it
         self._leaderless: float | None = monotonic()  # since when no leader has been known
         self.gave_up = False
         """Whether the starting node has been without a leader for longer than :func:`election_seconds`."""
@@ -86,11 +86,6 @@ class StartGate:
             self._requested = True
             self._leader_client.barrier(self._on_committed)
 
-    def when_caught_up(self, listener: Callable[[int | None], None]) -> None:
-        """Call ``listener`` with the leader's commit index once the node has applied that index."""
-        self._listeners.append(listener)
-        self._check_caught_up()
-
     def tick(self, view: RaftView) -> None:
         """Open the gate if the node has caught up, or if no leader has been known for too long."""
         self._check_caught_up()
@@ -112,8 +107,8 @@ class StartGate:
             self._applied.recheck()
 
     def _check_caught_up(self) -> None:
-        if not self._caught_up and self._has_applied:
-            self._caught_up = self._waived = True  # permanent, even if an older snapshot is installed later
+        if self.caught_up_at is None and self._has_applied:
+            self.caught_up_at, self._waived = self._committed, True  # also if an older snapshot is installed later
             try:
                 self._note.set_new(False)
             except OSError as error:
@@ -123,8 +118,6 @@ class StartGate:
                     error,
                 )
             self._applied.recheck()
-        while self._caught_up and self._listeners:
-            self._listeners.pop()(self._committed)
 
     def wait(self, left: Callable[[], float], *, unless: Callable[[], bool]) -> bool:
         """Wait until the gate is open, ``unless()`` is true, or ``left()``, the remaining seconds, reaches 0.

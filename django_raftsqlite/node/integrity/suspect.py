@@ -173,11 +173,6 @@ class FileHealth:
         self.suspect: str | None = None
         self.min_index = self.mark.applied if self.mark.suspect is not None else 0
 
-    @property
-    def noted(self) -> str | None:
-        """The reason for suspicion that is stored in ``suspect.json``, possibly by an earlier run, or None."""
-        return self.mark.suspect
-
     def belongs(self, removed: str | None) -> None:
         """Forbid reads if this node was removed from the cluster, or allow reads again once it is a member again.
 
@@ -205,7 +200,7 @@ class FileHealth:
             self.min_index = max(self.min_index, applied)
         self._host.stop_applying()
         try:
-            self.mark.set(reason, self.min_index, digest=self.mark.digest if self.noted else digest.hex())
+            self.mark.set(reason, self.min_index, digest=self.mark.digest if self.mark.suspect else digest.hex())
         except OSError as error:
             self._host.fail(f"this node is suspect ({reason}), and could not record that on disk: {error}")
             return

@@ -22,7 +22,7 @@ from ..interfaces import Host, NodePart, Tick
 from ..messages.members import SnapshotMessage
 from ..threads import Stopped, Worker
 from .archive import Archiver
-from .compaction import Compaction, Hold, TruncateRequest
+from .compaction import Compaction, Hold
 from .snapshot_source import SnapshotSource
 from .snapshot_target import SnapshotTarget
 from .suspect_comparison import SuspectComparison
@@ -62,7 +62,7 @@ class Maintenance(NodePart):
         self._archiver = archiver
         self._broken = False
         self.worker = worker = Worker(f"raftsqlite-maintenance {config.name.name}", driver)
-        self._compaction = Compaction(
+        self.compaction = Compaction(
             driver,
             entries=config.log_entries,
             size=config.log_bytes,
@@ -120,7 +120,7 @@ class Maintenance(NodePart):
 
     def _tick(self, view: RaftView) -> None:
         if self._file_health.suspect is None:
-            self._compaction.tick(view)
+            self.compaction.tick(view)
             self._source.tick(view, self._member_reports.recent())
         else:
             self._source.drop()
@@ -138,17 +138,6 @@ class Maintenance(NodePart):
             case "node.snapshot_gone":
                 self._target.on_gone(peer, message)
 
-    def truncate(self, request: TruncateRequest) -> None:
-        """Request a truncation of all log entries that no reachable member needs, regardless of the log's size.
-
-        ``request`` is called with the result or the error.
-        """
-        self._compaction.truncate(request)
-
-    def limit_log(self, size: int) -> None:
-        """Limit the log to ``size`` bytes if that is less than configured, because disk space is short."""
-        self._compaction.disk_limit = size
-
     @property
     def waits(self) -> bool:
         """Whether the sending of a snapshot continues only with the next tick."""
@@ -161,13 +150,13 @@ class Maintenance(NodePart):
 
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the "log" and "snapshots" parts of the node's status."""
-        ago = self._compaction.synced_ago
+        ago = self.compaction.synced_ago
         return {
             "log": {
                 "first_index": view.first_index,
                 "entries": max(view.last_index - view.first_index + 1, 0),
                 "bytes": self._driver.log_bytes,
-                "synced_index": self._compaction.synced,
+                "synced_index": self.compaction.synced,
                 "synced_ago": None if ago is None else round(ago, 3),
             },
             "snapshots": {

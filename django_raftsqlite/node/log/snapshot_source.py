@@ -246,10 +246,10 @@ class SnapshotSource:
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self._maintenance.make_copy(self._path, self._check_cancelled)
+            copied = self._maintenance.make_copy(self._path, self._worker.check_stopping)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                return Copy(digest_of(descriptor, self._check_cancelled), copied, descriptor, 0.0)
+                return Copy(digest_of(descriptor, self._worker.check_stopping), copied, descriptor, 0.0)
             except BaseException:
                 os.close(descriptor)
                 raise
@@ -286,10 +286,6 @@ class SnapshotSource:
     def _later(self, now: float) -> None:
         self._not_before = now + self._retry
         self._retry = min(2 * self._retry, MAX_RETRY_SECONDS)
-
-    def _check_cancelled(self) -> None:
-        if self._worker.stopping:
-            raise Stopped
 
     def _drop(self, copy: Copy) -> None:
         self._copy = None

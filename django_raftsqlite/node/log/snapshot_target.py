@@ -315,7 +315,7 @@ class SnapshotTarget:
 
         def check() -> bytes:
             files.sync_descriptor(descriptor)
-            return digest_of(descriptor, self._check_cancelled)
+            return digest_of(descriptor, self._worker.check_stopping)
 
         def checked(result: bytes | Exception) -> None:
             if isinstance(result, Exception):
@@ -349,10 +349,6 @@ class SnapshotTarget:
             self._report_problem(f"the copy of the database could not be installed: {error}")
         # Disk space may become free later, so keep the copy in that case. Any other failure starts over.
         self._end(transfer, keep=isinstance(error, NoSpace))
-
-    def _check_cancelled(self) -> None:
-        if self._worker.stopping:
-            raise Stopped
 
     def _fault(self, transfer: Transfer, error: Exception) -> None:
         if not isinstance(error, Stopped):

@@ -11,7 +11,7 @@ import logging
 import shlex
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from ...common import files
@@ -39,7 +39,7 @@ def is_alone(config: NodeConfig) -> bool:
     """Return whether the node is the cluster's only member, counting learners, according to the node's log."""
     if not _path(config).exists():
         return members_file.is_alone(config)
-    with _log(config) as log:
+    with open_log(config) as log:
         if is_joining(log):
             return False
         members = log.members
@@ -54,7 +54,7 @@ def begins_from_log(config: NodeConfig) -> bool:
     """
     if (config.name.exists() and config.name.stat().st_size) or not _path(config).exists():
         return False
-    with _log(config) as log:
+    with open_log(config) as log:
         if leads_to_all(log):
             logger.warning(
                 "node %s: %s is gone, and is rebuilt from the log in %s. To start over, delete both",
@@ -107,7 +107,7 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
         files.make_folder(aside, config.mode)
         for path in paths:
             files.sync(Path(shutil.copy(path, aside)))
-    with _log(config) as log:
+    with open_log(config) as log:
         index, term = machine.applied_index, machine.applied_term
         foreign, kept = False, ""
         if replaced:
@@ -142,7 +142,7 @@ def adopt_copy(config: NodeConfig, machine: StateMachine) -> bool:
     if machine.applied_index == 0 or not config.closed:
         return False
     if _path(config).exists():
-        with _log(config) as log:  # a failed start leaves an empty log
+        with open_log(config) as log:  # a failed start leaves an empty log
             if log.last_index:
                 return False
     if not is_alone(config):
@@ -158,7 +158,7 @@ def accept(config: NodeConfig, note: FileNote, machine: StateMachine) -> None:
     The program may have written, so members that join later will get a snapshot. Raises OperationalError.
     """
     if _path(config).exists():
-        with _log(config) as log:
+        with open_log(config) as log:
             note_unlogged(log, machine.applied_index)
     note.compared()
 
@@ -177,12 +177,10 @@ def _path(config: NodeConfig) -> Path:
 
 
 @contextmanager
-def _log(config: NodeConfig) -> Iterator[RaftLog]:
+def open_log(config: NodeConfig) -> Iterator[RaftLog]:
+    """Open the log of a node that does not run. A LogFault, also within the block, raises OperationalError."""
     try:
-        log = RaftLog(_path(config), mode=config.mode, durable=config.durable)
-        try:
+        with closing(RaftLog(_path(config), mode=config.mode, durable=config.durable)) as log:
             yield log
-        finally:
-            log.close()
     except LogFault as fault:
         raise OperationalError(str(fault)) from fault

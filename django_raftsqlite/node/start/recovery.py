@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import secrets
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from ...raft.member.bootstrap import readdress as known_at
 from ...raft.members import ChangeRefused
 from ...raft.net.inquiry import who_answers
 from ...raft.storage.abort_records import verdicts
-from ...raft.storage.log import LogFault, RaftLog
+from ...raft.storage.log import RaftLog
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ...sqlite.errors import NodeFault
 from ...sqlite.later_writes import LaterWrites
@@ -33,6 +34,7 @@ from ..apply.attempts import last_attempt
 from ..integrity.note import FileNote
 from ..integrity.suspect import SuspectMarker
 from . import members_file
+from .adoption import open_log
 from .lock import FolderLock
 from .startup import open_machine, raft_config
 
@@ -80,28 +82,15 @@ class Plan:
         start until the recovery is repeated.
         """
         config = self.config
-        lock = _lock(config)
-        try:
-            log = _open_log(config)
-            try:
+        with _stopped(config):
+            with open_log(config) as log:
                 if self.fails is not None:
                     _decide(config, log, self.fails)
                 state = _state(config.name)
-                item = Item(ItemKind.LINEAGE, secrets.token_bytes(16))
-                members = reset_to_single_voter(
-                    log,
-                    config.address,
-                    self.others,
-                    encode_entry(Entry(state.time, (item,))),
-                    behind=decided(log, state.applied_index),
-                )
-            except LogFault as fault:
-                raise OperationalError(str(fault)) from fault
-            finally:
-                log.close()
+                entry = encode_entry(Entry(state.time, (Item(ItemKind.LINEAGE, secrets.token_bytes(16)),)))
+                behind = decided(log, state.applied_index)
+                members = reset_to_single_voter(log, config.address, self.others, entry, behind=behind)
             members_file.write(config.folder, members, config.mode)
-        finally:
-            lock.release()
 
 
 def plan_recovery(
@@ -119,14 +108,12 @@ def plan_recovery(
         )
     if len(set(members)) != len(members):
         raise OperationalError("a member is named twice")
-    lock = _lock(config)
-    try:
+    with _stopped(config):
         suspect = SuspectMarker(config.folder).suspect
         if suspect is not None:
             raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
         state = _state(config.name)
-        log = _open_log(config)
-        try:
+        with open_log(config) as log:
             mismatch = find_mismatch(log, state.applied_index, state.applied_term)
             if mismatch is not None:
                 raise OperationalError(
@@ -137,12 +124,8 @@ def plan_recovery(
             stuck = _stuck_request(config.folder, log, state.applied_index)
             done = decided(log, state.applied_index)
             later = _later_writes(log, stuck, state) if fail_request and stuck and not done else None
-        finally:
-            log.close()
         if not known.index:
             raise OperationalError("this node was never admitted to a cluster, so there is nothing to keep")
-    finally:
-        lock.release()
     running = who_answers(raft_config(config, config.protocols[0], unlogged=0), known.voters - {config.address})
     if known.quorum(running.keys()):
         raise HasQuorum(
@@ -217,23 +200,18 @@ Then repeat this command with --lose-later-writes."""
 
 def readdress(config: NodeConfig, addresses: Mapping[str, str]) -> str:
     """Change the members' addresses in a stopped node's log, and return a summary. Raises OperationalError."""
-    lock = _lock(config)
-    try:
+    with _stopped(config):
         running = who_answers(raft_config(config, config.protocols[0], unlogged=0), addresses.keys())
         if running:
             raise OperationalError(
                 f"still running: {_listed(running)}. Stop all members first, then run this on each of them"
             )
-        log = _open_log(config)
         try:
-            members = known_at(log, addresses, config.address)
-        except (ChangeRefused, LogFault) as fault:
-            raise OperationalError(str(fault)) from fault
-        finally:
-            log.close()
+            with open_log(config) as log:
+                members = known_at(log, addresses, config.address)
+        except ChangeRefused as refused:
+            raise OperationalError(str(refused)) from refused
         members_file.write(config.folder, members, config.mode)
-    finally:
-        lock.release()
     return f"{config.address} knows the members {', '.join(member.address for member in members)}"
 
 
@@ -286,7 +264,7 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
     note = FileNote(config)
     try:
         machine, suspect = open_machine(config, note, None, has_log=True)
-        try:
+        with closing(machine):
             if suspect is not None:
                 raise OperationalError(f"the content of this node is suspect ({suspect}): recover on another node")
             note_decision(log, fails.index)
@@ -295,8 +273,6 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
             machine.apply(fails.index, fails.term, fails.payload, failed=fails.position, aborts=aborts)
             machine.sync()
             identity = machine.file.merge_wal()
-        finally:
-            machine.close()
     except (NodeFault, apsw.Error, OSError) as error:
         raise OperationalError(
             f"log entry {fails.index} cannot be applied even without the failed request: {error}"
@@ -304,28 +280,23 @@ def _decide(config: NodeConfig, log: RaftLog, fails: StuckRequest) -> None:
     note.keep(identity)
 
 
-def _lock(config: NodeConfig) -> FolderLock:
+@contextmanager
+def _stopped(config: NodeConfig) -> Iterator[None]:
+    """Keep the node from starting while the block runs. Raises OperationalError if it runs or does not exist."""
     if not (config.folder / "log.sqlite3").exists():
         raise OperationalError(f"there is no node in {config.folder}")
     lock = FolderLock(config.folder, config.mode)
     if not lock.acquire():
         raise OperationalError(f"process {lock.holder or '?'} hosts the node {config.address}: stop it first")
-    return lock
-
-
-def _open_log(config: NodeConfig) -> RaftLog:
     try:
-        return RaftLog(config.folder / "log.sqlite3", mode=config.mode, durable=config.durable)
-    except LogFault as fault:
-        raise OperationalError(str(fault)) from fault
+        yield
+    finally:
+        lock.release()
 
 
 def _state(path: Path) -> State:
     try:
-        connection = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
-        try:
+        with closing(UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READONLY)) as connection:
             return load_state(connection)
-        finally:
-            connection.close()
     except apsw.Error as error:
         raise OperationalError(f"{path} cannot be read: {error}") from error

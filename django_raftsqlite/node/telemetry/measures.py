@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -104,7 +104,6 @@ class Measures:
         self._leader: str | None = None
         self._led: tuple[str, int] | None = None  # the latest known leader and term
         self._since = monotonic()
-        self._ready_at: int | None = None
         self._ready = False
         self.metrics = Metrics()
         self.clocks = Clocks()
@@ -138,29 +137,18 @@ class Measures:
         )
         self._events.emit(LeaderChanged(self._address, view.leader, former, view.term))
 
-    def tick(
-        self, start_barrier: Callable[[Callable[[int | None], None]], object], *, version: int, applied: int
-    ) -> None:
-        """Update the time series of metrics, and emit an event when the starting node has caught up.
-
-        ``start_barrier`` starts a read barrier, which gives the log index that must be applied before the node is
-        ready. ``version`` and ``applied`` are the newest version and log index that this node has applied.
-        """
+    def tick(self, version: int, caught_up_at: int | None) -> None:
+        """Update the time series of metrics, and emit an event once the starting node has caught up."""
         self.recent.tick(version)
-        if self._ready or self._view is None or self._view.leader is None:
-            return
-        if self._ready_at is None:
-            self._ready_at = -1
-            start_barrier(self._answered)
-        elif 0 <= self._ready_at <= applied:
+        if not self._ready and caught_up_at is not None and self._leader is not None:
             self._ready = True
             logger.info(
                 "node %s has caught up with its cluster at log index %d",
                 self._address,
-                self._ready_at,
-                extra={"raft_event": "node_ready", "raft_node": self._address, "raft_index": self._ready_at},
+                caught_up_at,
+                extra={"raft_event": "node_ready", "raft_node": self._address, "raft_index": caught_up_at},
             )
-            self._events.emit(NodeReady(self._address, self._view.leader, self._ready_at))
+            self._events.emit(NodeReady(self._address, self._leader, caught_up_at))
 
     def on_members(self, before: Members | None, members: Members) -> None:
         """Emit events for the application about the differences between the members ``before`` and ``members``."""
@@ -183,9 +171,6 @@ class Measures:
                     },
                 )
                 self._events.emit(MemberChanged(self._address, address, change, members.index))
-
-    def _answered(self, index: int | None) -> None:
-        self._ready_at = index
 
     def progress(self) -> MemberReport:
         """Return the last backup and the software versions, for this node's report to the other members."""

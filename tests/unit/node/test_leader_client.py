@@ -16,7 +16,7 @@ from django_raftsqlite.common.timing import RECLAIM_SECONDS
 from django_raftsqlite.node.cluster.health import Health, RequestRefused
 from django_raftsqlite.node.cluster.leader import Leader
 from django_raftsqlite.node.cluster.leader_client import LeaderClient, PendingItem
-from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockDenied, WriteLockRequest
+from django_raftsqlite.node.cluster.lease import LeaseQueue, WriteLockRequest
 from django_raftsqlite.node.cluster.member_reports import MemberReports
 from django_raftsqlite.node.cluster.read_lease import ReadLeaseClient
 from django_raftsqlite.node.cluster.staleness import Staleness
@@ -173,7 +173,7 @@ class Cluster:
 
     def settle(self) -> None:
         for core in self.cores.values():
-            core.on_events()
+            core.leader.on_events()
 
     def view_of(self, address: str) -> RaftView:
         others = frozenset(a for a in MEMBERS if a != address and frozenset((a, address)) not in self.cut)
@@ -236,7 +236,7 @@ class Cluster:
     def commit_all(self) -> None:
         assert self.leader is not None
         for index in range(1, len(self.log) + 1):
-            self.cores[self.leader].on_committed(index)
+            self.cores[self.leader].leader.on_committed(index)
 
 
 def test_a_followers_request_enters_the_log_through_the_leader() -> None:
@@ -500,7 +500,7 @@ def test_nowait_gets_a_lease_that_is_held_for_nothing_elsewhere_and_no_other() -
     refused = cluster.take("n3", "second", nowait=True)
     cluster.deliver()
     answer = refused.wait(0)
-    assert isinstance(answer, WriteLockDenied) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
+    assert isinstance(answer, RequestRefused) and answer.reason == "locked" and "UPDATE the_first" in str(answer)
     cluster.turns["n2"].finish(first)
     third = cluster.take("n3", "third", nowait=True)
     cluster.deliver()
@@ -935,7 +935,7 @@ def test_a_host_that_stops_tells_all_who_wait_and_takes_nothing_new() -> None:
         refused = latch.wait(0)
         assert isinstance(refused, RequestRefused) and refused.reason == "stopped"
     lost = write_lock.wait(0)
-    assert isinstance(lost, WriteLockDenied) and lost.reason == "stopped" and barriers == [None]
+    assert isinstance(lost, RequestRefused) and lost.reason == "stopped" and barriers == [None]
 
 
 def test_an_origin_is_asked_for_until_it_is_open() -> None:

@@ -11,11 +11,11 @@ from collections.abc import Callable
 import pytest
 
 from django_raftsqlite.exceptions import LeaseTimeout
+from django_raftsqlite.node.cluster.health import RequestRefused
 from django_raftsqlite.node.cluster.lease import (
     UNUSABLE_LEASE_SECONDS,
     Behind,
     LeaseQueue,
-    WriteLockDenied,
     WriteLockRequest,
     take_write_lock,
 )
@@ -181,7 +181,7 @@ def test_nowait_fails_when_the_leader_says_that_the_lease_is_taken(leader: Leade
     assert leader.nowait == [True]
     leader.turns.refused(leader.asked[0], "locked", "held by somebody")
     answer = first.wait(0)
-    assert isinstance(answer, WriteLockDenied) and answer.reason == "locked" and "held by somebody" in str(answer)
+    assert isinstance(answer, RequestRefused) and answer.reason == "locked" and "held by somebody" in str(answer)
 
 
 def test_one_that_waits_is_not_refused_with_the_nowait_before_it(leader: Leader) -> None:
@@ -249,7 +249,7 @@ def test_when_the_node_has_failed_nobody_waits_on(leader: Leader) -> None:
         leader.turns.take(each)
     leader.turns.refused(leader.asked[0], "failed", "its disk is full")
     answers = [each.wait(0) for each in waiting]
-    assert all(isinstance(answer, WriteLockDenied) and answer.reason == "failed" for answer in answers)
+    assert all(isinstance(answer, RequestRefused) and answer.reason == "failed" for answer in answers)
 
 
 def granted_by_a_leader_that_was_deposed(leader: Leader) -> tuple[WriteLockRequest, WriteLockRequest]:
@@ -379,7 +379,7 @@ def test_a_waiter_learns_that_the_write_lock_is_refused_or_not_granted_in_time(l
 
     refusing = LeaseQueue(Refusing())
     lost = take_write_lock(refusing, write_lock("first"), Applied(7), lambda: FOREVER)
-    assert isinstance(lost, WriteLockDenied) and lost.reason == "failed"
+    assert isinstance(lost, RequestRefused) and lost.reason == "failed"
 
 
 def test_who_is_deferred_until_the_time_is_up_is_told_that_its_node_is_behind() -> None:

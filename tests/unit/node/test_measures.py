@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -28,8 +27,6 @@ class Node:
 
     def __init__(self, tmp_path: Path) -> None:
         self.told: list[object] = []
-        self.applied = 5
-        self.asked: list[Any] = []
 
         class Told(Events):
             def emit(_self, event: object) -> None:
@@ -40,9 +37,6 @@ class Node:
 
     def view(self, leader: str | None, term: int, role: str = "follower") -> None:
         self.measures.on_view(RaftView(role, term, leader, 0, 0, frozenset(), {}))
-
-    def tick(self) -> None:
-        self.measures.tick(self.asked.append, version=0, applied=self.applied)
 
 
 def test_a_change_of_leader_is_told_once_and_not_when_the_same_one_is_elected_again(tmp_path: Path) -> None:
@@ -61,18 +55,11 @@ def test_a_change_of_leader_is_told_once_and_not_when_the_same_one_is_elected_ag
 
 def test_a_node_is_ready_once_it_has_applied_what_was_committed_when_it_began(tmp_path: Path) -> None:
     node = Node(tmp_path)
-    node.tick()
-    assert node.asked == [], "nobody can be asked before there is a leader"
     node.view("b", 1)
-    node.tick()
-    node.tick()
-    (answer,) = node.asked
-    answer(9)
-    node.tick()
+    node.measures.tick(0, None)
     assert not node.measures.status(())["ready"]
-    node.applied = 9
-    node.tick()
-    node.tick()
+    node.measures.tick(0, 9)
+    node.measures.tick(0, 9)
     assert node.measures.status(())["ready"]
     assert node.told[1:] == [NodeReady("a", "b", 9)]
 
