@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ..common.protocols import OLDEST
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from .cluster.member_reports import MemberReports
 
 
+@dataclass(eq=False, repr=False)
 class Protocol(NodePart):
     """The component that tracks the cluster's protocol version, and raises it when all members support a newer one.
 
@@ -28,28 +30,20 @@ class Protocol(NodePart):
     everything else belongs to the loop thread.
     """
 
-    def __init__(
-        self,
-        address: str,
-        supported: tuple[int, int],
-        host: Host,
-        raft: RaftDriver,
-        member_reports: MemberReports,
-        *,
-        leader: Leader,
-    ) -> None:
-        self._host = host
-        self._raft = raft
-        self._member_reports = member_reports
-        self._leader = leader
-        self.supported = supported
-        self._address = address
+    address: str
+    supported: tuple[int, int]
+    host: Host
+    raft: RaftDriver
+    member_reports: MemberReports
+    leader: Leader
+
+    def __post_init__(self) -> None:
         self._raised: tuple[int, int] | None = None
 
     @property
     def used(self) -> int:
         """The version that the cluster uses. Any thread may read this property."""
-        return self._host.protocol_used
+        return self.host.protocol_used
 
     def tick(self, tick: Tick) -> None:
         """On the leader, raise the cluster's version to the newest that all members support."""
@@ -59,7 +53,7 @@ class Protocol(NodePart):
         wanted = self._common()
         if wanted > self.used and self._raised != (view.term, wanted):
             self._raised = view.term, wanted
-            self._leader.use_protocol(wanted, lambda: self._confirm(wanted))
+            self.leader.use_protocol(wanted, lambda: self._confirm(wanted))
 
     def _common(self) -> int:
         """Return the newest version that all members support, or 0 while a member's report is missing."""
@@ -74,7 +68,7 @@ class Protocol(NodePart):
         if self._common() < wanted:
             self._raised = None
             return False
-        self._raft.expect_protocol(wanted)
+        self.raft.expect_protocol(wanted)
         return True
 
     def blockers(self, protocol: int) -> dict[str, int | None]:
@@ -99,10 +93,10 @@ class Protocol(NodePart):
         }
 
     def _supported_by_members(self) -> dict[str, int | None]:
-        reports = self._member_reports.recent()
+        reports = self.member_reports.recent()
         return {
-            member: self.supported[1] if member == self._address else _newest(reports.get(member))
-            for member in self._raft.view.members.by_address
+            member: self.supported[1] if member == self.address else _newest(reports.get(member))
+            for member in self.raft.view.members.by_address
         }
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Protocol
 
 from ..sqlite.entry import Item, ItemKind, Outcome, RequestId, SeenChanges, with_seen
-from .messages.locks import ANY_TABLE
+from .messages.locks import ANY_TABLE, Access
 from .threads import Latch
 
 Settlement = Outcome | Exception
@@ -40,6 +41,7 @@ class OriginClosed(Exception):
     """The request's origin is not registered with the cluster, and the request was certainly not executed."""
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Request:
     """A transaction, or a part of one, that gets exactly one outcome, even if the node's host changes meanwhile.
 
@@ -56,29 +58,17 @@ class Request:
     - ``solo`` means that the request needs a log entry of its own.
     """
 
-    __slots__ = ("access", "id", "kind", "lease", "parts_left", "payload", "pieces", "seen", "sent", "solo")
-
-    def __init__(
-        self,
-        request: RequestId,
-        payload: bytes,
-        *,
-        solo: bool,
-        lease: bytes | None,
-        sent: bool = False,
-        kind: ItemKind = ItemKind.TRANSACTION,
-        parts_left: int = 0,
-    ) -> None:
-        self.id = request
-        self.kind = kind
-        self.pieces: Pieces = list[bytes]()
-        self.parts_left = parts_left
-        self.payload = payload
-        self.solo = solo
-        self.lease = lease
-        self.sent = sent
-        self.seen: SeenChanges | None = None
-        self.access = ANY_TABLE
+    id: RequestId
+    payload: bytes
+    _: KW_ONLY
+    solo: bool
+    lease: bytes | None
+    sent: bool = False
+    kind: ItemKind = ItemKind.TRANSACTION
+    parts_left: int = 0
+    pieces: Pieces = field(default_factory=list[bytes])
+    seen: SeenChanges | None = None
+    access: Access = ANY_TABLE
 
     @property
     def item(self) -> Item:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
@@ -37,6 +38,7 @@ class Outage(NamedTuple):
     quorum: bool
 
 
+@dataclass(eq=False, repr=False)
 class Serving(NodePart):
     """The part that decides whether the node's file may be read, and how long a call may wait for a leader.
 
@@ -57,43 +59,34 @@ class Serving(NodePart):
     the others. ``unavailable`` builds the error for a given text.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        driver: RaftDriver,
-        leader_client: LeaderClient,
-        applier: Applier,
-        note: FileNote,
-        *,
-        host: Host,
-        health: Health,
-        clock: DeadlineClock,
-        unavailable: Callable[[str], Unavailable],
-        takes_over: bool,
-    ) -> None:
-        self._config = config
-        self._driver = driver
-        self._leader_client = leader_client
-        self._health = health
-        self._applier = applier
-        self._note = note
-        self._host = host
-        self._clock = clock
-        self._unavailable = unavailable
-        self._read_gate = ReadGate(note, applier.applied)
-        self.start_gate = StartGate(driver, leader_client, applier.applied, note, takes_over=takes_over)
+    config: NodeConfig
+    driver: RaftDriver
+    leader_client: LeaderClient
+    applier: Applier
+    note: FileNote
+    host: Host
+    health: Health
+    clock: DeadlineClock
+    unavailable: Callable[[str], Unavailable]
+    takes_over: bool
+
+    def __post_init__(self) -> None:
+        self._read_gate = ReadGate(self.note, self.applier.applied)
+        self.start_gate = StartGate(
+            self.driver, self.leader_client, self.applier.applied, self.note, takes_over=self.takes_over
+        )
         self._had_leader = False
-        self._outage: Outage | None = Outage(clock.now(), inf, quorum=False)
+        self._outage: Outage | None = Outage(self.clock.now(), inf, quorum=False)
 
     def begin(self) -> None:
         """Start the checks that hold back reads until the node has caught up, and start timing the wait for a leader.
 
         The Raft log must be open.
         """
-        self._read_gate.begin(self._config.address, self._driver, self._leader_client.barrier)
-        self.start_gate.begin(self._config.address)
+        self._read_gate.begin(self.config.address, self.driver, self.leader_client.barrier)
+        self.start_gate.begin(self.config.address)
         self._outage = None
-        self.on_view(self._driver.view)
+        self.on_view(self.driver.view)
 
     def on_view(self, view: RaftView) -> None:
         """Record from a new Raft state whether the node has a leader, and if not, when the outage began.
@@ -105,20 +98,20 @@ class Serving(NodePart):
             self._outage, self._had_leader = None, True
             return
         quorum, before = self._reaches_quorum(view), self._outage
-        since = self._clock.now() if before is None or (quorum and not before.quorum) else before.since
+        since = self.clock.now() if before is None or (quorum and not before.quorum) else before.since
         self._outage = Outage(since, election_seconds(view) if quorum or not self._had_leader else 0.0, quorum)
 
     def _reaches_quorum(self, view: RaftView) -> bool:
         members = view.members
-        return not view.waiting and members.quorum(members.voters & {*view.connected, self._config.address})
+        return not view.waiting and members.quorum(members.voters & {*view.connected, self.config.address})
 
     def tick(self, tick: Tick) -> None:
         """Let waiting readers proceed if the node has caught up, and keep track of the time without a leader.
 
         That time restarts from zero while a leader's message is arriving over a slow link, since the leader is alive.
         """
-        if self._outage is not None and is_receiving(self._driver, tick.view):
-            self._outage = self._outage._replace(since=self._clock.now())
+        if self._outage is not None and is_receiving(self.driver, tick.view):
+            self._outage = self._outage._replace(since=self.clock.now())
         self._read_gate.tick()
         self.start_gate.tick(tick.view)
 
@@ -129,10 +122,10 @@ class Serving(NodePart):
 
         Unlike :meth:`countdown`, this notices a leader that is still connected but has stopped sending.
         """
-        view = self._driver.view
-        if self._cannot_apply() or self._health.suspect is not None or self.seconds_for_leader(0.0) <= 0:
+        view = self.driver.view
+        if self._cannot_apply() or self.health.suspect is not None or self.seconds_for_leader(0.0) <= 0:
             return "down"
-        heard = self._outage is None and not self._driver.leader_silent
+        heard = self._outage is None and not self.driver.leader_silent
         if view.role == "leader":
             return "leader" if heard and self._reaches_quorum(view) else "down"
         if heard:
@@ -148,7 +141,7 @@ class Serving(NodePart):
         outage = self._outage
         if outage is None:
             return inf
-        return outage.since + outage.grace + max(timeout, self._config.timeout) - self._clock.now()
+        return outage.since + outage.grace + max(timeout, self.config.timeout) - self.clock.now()
 
     def countdown(self, timeout: float, *, grace: float = 0.0) -> Callable[[], float]:
         """Start the timeout of a call that needs the leader, and return a function that gives the remaining seconds.
@@ -157,20 +150,20 @@ class Serving(NodePart):
         nothing yet, and can safely give up. While there is a leader, ``grace`` seconds are added, so that a refusal
         that the leader sends at the deadline can still arrive.
         """
-        deadline = self._clock.now() + timeout
+        deadline = self.clock.now() + timeout
 
         def left() -> float:
             limit = self.seconds_for_leader(timeout)
-            return min(deadline + (grace if limit == inf else 0.0) - self._clock.now(), limit)
+            return min(deadline + (grace if limit == inf else 0.0) - self.clock.now(), limit)
 
         return left
 
     def require_leader(self, what: str, timeout: float) -> None:
         """Raise Unavailable with the text ``what`` if the node has had no leader for too long to keep waiting."""
         if (
-            self.seconds_for_leader(timeout) <= 0 and self._health.suspect is None
+            self.seconds_for_leader(timeout) <= 0 and self.health.suspect is None
         ):  # a suspect node raises a different error
-            raise self._unavailable(what)
+            raise self.unavailable(what)
 
     # ---- local reads
 
@@ -180,9 +173,9 @@ class Serving(NodePart):
         self._await_complete_file(left)
         self.require_content(left, await_leader=True)
         if not self.start_gate.wait(left, unless=self._cannot_apply):
-            raise self._unavailable(
+            raise self.unavailable(
                 "this node cannot serve reads yet: it has just started, and is catching up with the leader (it is at "
-                f"log index {self._applier.applied.index}; `manage.py raft status` shows the progress)"
+                f"log index {self.applier.applied.index}; `manage.py raft status` shows the progress)"
             )
 
     def require_content(self, left: Callable[[], float], *, await_leader: bool) -> None:
@@ -192,23 +185,23 @@ class Serving(NodePart):
         With it, the wait continues, because the other initial members may still be starting.
         """
         gate = self.start_gate
-        if self._note.new and not gate.wait(
+        if self.note.new and not gate.wait(
             left, unless=lambda: self._cannot_apply() or (gate.gave_up and not await_leader)
         ):
-            raise self._unavailable(NEW)
+            raise self.unavailable(NEW)
 
     def _await_complete_file(self, left: Callable[[], float]) -> None:
         gate = self._read_gate
 
         def stands_still() -> bool:
-            return self._cannot_apply() or bool(gate.complete and self._applier.applying())
+            return self._cannot_apply() or bool(gate.complete and self.applier.applying())
 
         if gate.wait(lambda: 0.0 if stands_still() else left()) or (gate.complete and stands_still()):
             return
-        raise self._unavailable(
+        raise self.unavailable(
             "this node cannot serve reads yet: the machine lost power, or its disk is a copy, so the node must first "
-            f"reapply writes that it had already served (it is at log index {self._applier.applied.index})"
+            f"reapply writes that it had already served (it is at log index {self.applier.applied.index})"
         )
 
     def _cannot_apply(self) -> bool:
-        return self._host.failed is not None or self._applier.stuck is not None
+        return self.host.failed is not None or self.applier.stuck is not None

@@ -169,7 +169,7 @@ def no_stickiness() -> list[Patch]:
 
 def no_prevote() -> list[Patch]:
     def gate(self: Any) -> None:
-        self._raft.may_campaign = True
+        self.raft.may_campaign = True
 
     return [(Elections, "gate", gate)]
 
@@ -306,12 +306,12 @@ def copies_unverified() -> list[Patch]:
     original = SnapshotTarget._check
 
     def check(self: Any, transfer: Any) -> None:
-        run = self._worker.run
+        run = self.worker.run
 
         def trusting(job: Any, done: Any) -> None:
             run(job, lambda result: done(transfer.id if isinstance(result, bytes) else result))
 
-        with mock.patch.object(self._worker, "run", trusting):
+        with mock.patch.object(self.worker, "run", trusting):
             original(self, transfer)
 
     return [(SnapshotTarget, "_check", check)]

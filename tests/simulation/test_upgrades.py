@@ -35,7 +35,7 @@ def test_a_protocol_that_is_used_before_all_speak_it_is_found() -> None:
         return mock.patch.object(
             Protocol,
             "_supported_by_members",
-            lambda protocol: dict.fromkeys(protocol._raft.view.members.by_address, NEWEST),
+            lambda protocol: dict.fromkeys(protocol.raft.view.members.by_address, NEWEST),
         )
 
     report = run(replace(make(0), upgrade=True, services=False), switched_off=hasty)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,7 @@ logger = logging.getLogger("django_raftsqlite.node")
 Done = Callable[[Exception | None], object]
 
 
+@dataclass(eq=False, repr=False)
 class Installer:
     """A stateless helper that replaces the database's content by another node's copy.
 
@@ -31,14 +33,11 @@ class Installer:
     :meth:`install` is called on the loop thread. The work is done on the apply thread.
     """
 
-    def __init__(
-        self, host: Host, machine: StateMachine, arbiter: WriterArbiter, guard: FileGuard, *, applier: Applier
-    ) -> None:
-        self._host = host
-        self._machine = machine
-        self._arbiter = arbiter
-        self._guard = guard
-        self._applier = applier
+    host: Host
+    machine: StateMachine
+    arbiter: WriterArbiter
+    guard: FileGuard
+    applier: Applier
 
     def install(self, copy: Path, index: int, done: Done, *, resync: bool = False) -> None:
         """Replace the database's content by ``copy``, another node's database as of the log index ``index``.
@@ -50,15 +49,15 @@ class Installer:
         the applier no further entries until then. If an error leaves the content on disk unknown, the node fails
         and ``done`` is not called.
         """
-        self._applier.hand_over()
-        self._applier.call(lambda: self._install(copy, index, done, resync=resync))
+        self.applier.hand_over()
+        self.applier.call(lambda: self._install(copy, index, done, resync=resync))
 
     def _install(self, copy: Path, index: int, done: Done, *, resync: bool) -> None:
-        machine, guard, problem = self._machine, self._guard, None
+        machine, guard, problem = self.machine, self.guard, None
         if guard.halted != resync or (not resync and index <= machine.applied_index):
             done(Stopped())
             return
-        with self._applier.working_on(index):
+        with self.applier.working_on(index):
             try:
                 self._write(copy, resync=resync)
             except Distrust as error:
@@ -71,22 +70,22 @@ class Installer:
                     guard.halted = True
                     logger.exception("the copy %s cannot be installed", copy)
                     reason = f"a copy of another node's database could not be installed: {error}"
-                    self._host.fail(reason, reopens=is_shortage(error))
+                    self.host.fail(reason, reopens=is_shortage(error))
                     return
         if problem is None:
-            self._applier.continue_after_copy(resync=resync)
+            self.applier.continue_after_copy(resync=resync)
         done(problem)
-        self._host.settle([])
+        self.host.settle([])
 
     def _write(self, copy: Path, *, resync: bool) -> None:
-        with self._arbiter.apply():
+        with self.arbiter.apply():
             if resync:
-                with self._arbiter.without_speculation():
-                    self._machine.replacer.replace(copy, self._stop_if_closing)
+                with self.arbiter.without_speculation():
+                    self.machine.replacer.replace(copy, self._stop_if_closing)
             else:
-                self._machine.replacer.install(copy, self._stop_if_closing)
-                self._arbiter.replaced()
+                self.machine.replacer.install(copy, self._stop_if_closing)
+                self.arbiter.replaced()
 
     def _stop_if_closing(self) -> None:
-        if self._applier.closing:
+        if self.applier.closing:
             raise Stopped

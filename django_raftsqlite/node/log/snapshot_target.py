@@ -78,6 +78,7 @@ class Transfer:
     linked: bool = True
 
 
+@dataclass(eq=False, repr=False)
 class SnapshotTarget:
     """The receiver of snapshots, which takes one offered copy at a time, and resumes after reconnects and restarts.
 
@@ -91,26 +92,17 @@ class SnapshotTarget:
     Loop thread; ``worker`` does the slow work.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        *,
-        mode: int,
-        layout: Layout,
-        worker: Worker,
-        host: Host,
-        driver: RaftDriver,
-        maintenance: Maintenance,
-    ) -> None:
-        self._host = host
-        self._driver = driver
-        self._maintenance = maintenance
-        self._folder = folder
-        self._mode = mode
-        self.layout = layout
-        self._worker = worker
+    folder: Path
+    mode: int
+    layout: Layout
+    worker: Worker
+    host: Host
+    driver: RaftDriver
+    maintenance: Maintenance
+
+    def __post_init__(self) -> None:
         self._transfer: Transfer | None = None
-        self._kept = {path: _index_of(path) for path in folder.glob(FILES)}
+        self._kept = {path: _index_of(path) for path in self.folder.glob(FILES)}
         self.problem: str | None = None
         self.received_bytes = 0
 
@@ -139,7 +131,7 @@ class SnapshotTarget:
         """Handle the leader's offer of a copy, and start a transfer if this node can use the copy."""
         index, transfer = int(message["index"]), self._transfer
         members = bytes(message["members"])
-        if peer != view.leader or index < self._maintenance.useful_from or not members:
+        if peer != view.leader or index < self.maintenance.useful_from or not members:
             return
         members += bytes(message["terms"])
         if transfer is not None:
@@ -150,15 +142,15 @@ class SnapshotTarget:
                 return
             self._end(transfer, keep=False)
         layout = Layout(int(message["page_size"]), str(message["encoding"]))
-        if layout != self.layout and not self._driver.halted:
+        if layout != self.layout and not self.driver.halted:
             self._report_problem(
                 f"{peer} sends a copy with pages of {layout.page_size} bytes in {layout.encoding}, and this node's "
                 f"file has pages of {self.layout.page_size} bytes in {self.layout.encoding}: it cannot be installed"
             )
-            self._host.distrust(str(self.problem))
+            self.host.distrust(str(self.problem))
             return
         id_, size = bytes(message["id"]), int(message["size"])
-        path = self._folder / f"snapshot-{index}-{id_.hex()[:32]}.part"
+        path = self.folder / f"snapshot-{index}-{id_.hex()[:32]}.part"
         self._transfer = transfer = Transfer(id_, index, int(message["term"]), size, peer, members, path, monotonic())
         self._open(transfer)
 
@@ -198,7 +190,7 @@ class SnapshotTarget:
         elif not transfer.linked or now - max(transfer.heard, transfer.retried) > STALL_SECONDS:
             transfer.linked = True
             self._request_again(transfer)
-        if transfer.index < self._maintenance.useful_from:
+        if transfer.index < self.maintenance.useful_from:
             self._end(transfer, keep=False)  # this node has caught up through the log
         elif now - transfer.heard > SOURCE_TIMEOUT_SECONDS:
             self._end(transfer, keep=True)
@@ -207,23 +199,23 @@ class SnapshotTarget:
 
     def _remove_outdated(self) -> None:
         for path, index in list(self._kept.items()):
-            if index < self._maintenance.useful_from:
+            if index < self.maintenance.useful_from:
                 del self._kept[path]
-                self._worker.run(path.unlink, lambda _: None)
+                self.worker.run(path.unlink, lambda _: None)
 
     def _open(self, transfer: Transfer) -> None:
         self._kept.clear()
 
         def begin() -> tuple[int, int]:
-            for other in self._folder.glob(FILES):
+            for other in self.folder.glob(FILES):
                 if other != transfer.path:
                     other.unlink(missing_ok=True)
-            descriptor = os.open(transfer.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, self._mode)
+            descriptor = os.open(transfer.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, self.mode)
             try:
-                os.fchmod(descriptor, self._mode)
+                os.fchmod(descriptor, self.mode)
                 there = min(os.fstat(descriptor).st_size, transfer.size) // PART * PART
                 os.ftruncate(descriptor, there)
-                need_space(self._folder, transfer.size - there)
+                need_space(self.folder, transfer.size - there)
             except BaseException:
                 os.close(descriptor)
                 raise
@@ -250,7 +242,7 @@ class SnapshotTarget:
             )
             self._request_pieces(transfer)
 
-        self._worker.run(begin, begun)
+        self.worker.run(begin, begun)
 
     def _request_pieces(self, transfer: Transfer) -> None:
         if transfer.written >= transfer.size:
@@ -263,7 +255,7 @@ class SnapshotTarget:
             want = SnapshotRequest(
                 type="node.snapshot_want", id=transfer.id, offset=transfer.requested, length=length
             )
-            if not self._driver.send(transfer.source, want):
+            if not self.driver.send(transfer.source, want):
                 return
             transfer.requests.append((transfer.requested, monotonic()))
             transfer.requested += length
@@ -307,7 +299,7 @@ class SnapshotTarget:
             transfer.written = offset + len(data)
             self._request_pieces(transfer)
 
-        self._worker.run(write, written)
+        self.worker.run(write, written)
 
     def _check(self, transfer: Transfer) -> None:
         transfer.phase = "checking"
@@ -315,7 +307,7 @@ class SnapshotTarget:
 
         def check() -> bytes:
             files.sync_descriptor(descriptor)
-            return digest_of(descriptor, self._worker.check_stopping)
+            return digest_of(descriptor, self.worker.check_stopping)
 
         def checked(result: bytes | Exception) -> None:
             if isinstance(result, Exception):
@@ -327,7 +319,7 @@ class SnapshotTarget:
                 self._end(transfer, keep=False)
             else:
                 transfer.phase = "installing"
-                self._maintenance.install(
+                self.maintenance.install(
                     transfer.path,
                     transfer.index,
                     transfer.term,
@@ -335,7 +327,7 @@ class SnapshotTarget:
                     lambda error: self._installed(transfer, error),
                 )
 
-        self._worker.run(check, checked)
+        self.worker.run(check, checked)
 
     def _installed(self, transfer: Transfer, error: Exception | None) -> None:
         if error is None:
@@ -373,7 +365,7 @@ class SnapshotTarget:
                 with suppress(OSError):
                     transfer.path.unlink(missing_ok=True)
 
-        self._worker.run(end, lambda _: None)
+        self.worker.run(end, lambda _: None)
 
 
 def _index_of(path: Path) -> int:

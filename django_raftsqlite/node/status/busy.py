@@ -2,35 +2,37 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from ..apply.applier import Applier, Applying
 from ..cluster.leader import Leader
 from ..cluster.member_reports import MemberReports
 from ..interfaces import Host
 
 
+@dataclass(eq=False, repr=False)
 class Busy:
     """A helper that finds the long operation, if any, that currently delays writes.
 
     Such an operation is applying a slow entry, or sending a large transaction. Any thread may use this object.
     """
 
-    def __init__(self, host: Host, applier: Applier, member_reports: MemberReports, *, leader: Leader) -> None:
-        self._host = host
-        self._applier = applier
-        self._member_reports = member_reports
-        self._leader = leader
+    host: Host
+    applier: Applier
+    member_reports: MemberReports
+    leader: Leader
 
     def here(self) -> Applying | None:
         """Return the long operation in progress on this node, or None."""
-        applying = self._applier.applying()
-        if applying is None and (sending := self._leader.long_commit()) is not None:
+        applying = self.applier.applying()
+        if applying is None and (sending := self.leader.long_commit()) is not None:
             seconds, who = sending
-            applying = Applying(self._host.view.last_index, seconds, f"a large transaction of {who}")
+            applying = Applying(self.host.view.last_index, seconds, f"a large transaction of {who}")
         return applying
 
     def anywhere(self) -> Applying | None:
         """Return the long operation, on this node or else on the leader, that this node's writes wait for."""
         here = self.here()
-        if here is None and (reported := self._member_reports.of_leader().get("applying")) is not None:
+        if here is None and (reported := self.member_reports.of_leader().get("applying")) is not None:
             here = Applying(**reported)
         return here

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from ...common.clock import monotonic
@@ -44,116 +45,90 @@ COPY_AFTER_SECONDS = 300.0
 """The time, in seconds, after which a stuck node requests a copy from a member that has applied the entry."""
 
 
+@dataclass(eq=False, repr=False)
 class Report:
     """The builder of this node's status and report, which only reads the node's components. Loop thread."""
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        driver: RaftDriver,
-        member_reports: MemberReports,
-        applier: Applier,
-        *,
-        leader: Leader,
-        lease_queue: LeaseQueue,
-        transactions: Transactions,
-        maintenance: Maintenance,
-        archiver: Archiver | None,
-        file_health: FileHealth,
-        divergence: Divergence,
-        verification: Verification,
-        busy: Busy,
-        disk_space: DiskSpace,
-        measures: Measures,
-        catching_up: CatchingUp,
-        protocol: Protocol,
-        sqlite_move: SqliteMove,
-        note: FileNote,
-        agreement: Agreement,
-        aborts: Aborts,
-        preference: Preference,
-        host: Host,
-    ) -> None:
-        self._config = config
-        self._driver = driver
-        self._member_reports = member_reports
-        self._leader = leader
-        self._applier = applier
-        self._lease_queue = lease_queue
-        self._transactions = transactions
-        self._maintenance = maintenance
-        self._archiver = archiver
-        self._file_health = file_health
-        self._divergence = divergence
-        self._verification = verification
-        self._busy = busy
-        self._disk_space = disk_space
-        self._measures = measures
-        self._catching_up = catching_up
-        self._protocol = protocol
-        self._sqlite_move = sqlite_move
-        self._note = note
-        self._agreement = agreement
-        self._aborts = aborts
-        self._preference = preference
-        self._host = host
+    config: NodeConfig
+    driver: RaftDriver
+    member_reports: MemberReports
+    applier: Applier
+    leader: Leader
+    lease_queue: LeaseQueue
+    transactions: Transactions
+    maintenance: Maintenance
+    archiver: Archiver | None
+    file_health: FileHealth
+    divergence: Divergence
+    verification: Verification
+    busy: Busy
+    disk_space: DiskSpace
+    measures: Measures
+    catching_up: CatchingUp
+    protocol: Protocol
+    sqlite_move: SqliteMove
+    note: FileNote
+    agreement: Agreement
+    aborts: Aborts
+    preference: Preference
+    host: Host
 
     def status(self) -> NodeStatus:
         """Return the node's status."""
-        view = self._driver.view
-        state = self._applier.state
+        view = self.driver.view
+        state = self.applier.state
         transactions = self._transactions_by_member()
-        waits = self._transactions.waits()
-        maintenance = self._maintenance.status(view)
-        measures = self._measures.status(self._member_reports.latest.values())
-        tls = self._driver.certificates
+        waits = self.transactions.waits()
+        maintenance = self.maintenance.status(view)
+        measures = self.measures.status(self.member_reports.latest.values())
+        tls = self.driver.certificates
         members = [self._member(member, view) for member in view.members]
-        turns = filter(None, (report.get("turns") for report in self._member_reports.recent().values()))
+        turns = filter(None, (report.get("turns") for report in self.member_reports.recent().values()))
         # These parts return untyped dicts.
-        protocol: Any = self._protocol.status()
-        locks: Any = self._applier.locks().to_builtins()
-        archive: Any = None if self._archiver is None else self._archiver.status(view)
+        protocol: Any = self.protocol.status()
+        locks: Any = self.applier.locks().to_builtins()
+        archive: Any = None if self.archiver is None else self.archiver.status(view)
         return {
-            "node": self._config.address,
-            "name": str(self._config.name),
+            "node": self.config.address,
+            "name": str(self.config.name),
             "role": self._role(view),
-            "reason": self._host.failed or view.reason,
-            "removed": self._driver.removed is not None,
-            "log_full": self._host.view.log_full,
-            "suspect": self._file_health.suspect,
+            "reason": self.host.failed or view.reason,
+            "removed": self.driver.removed is not None,
+            "log_full": self.host.view.log_full,
+            "suspect": self.file_health.suspect,
             "stuck": self._stuck(),
-            "undecided": self._aborts.undecided(view),
-            "aborted": self._aborts.latest,
-            "differs": self._divergence.differs,
-            "unlike": self._agreement.differing(view.connected),
+            "undecided": self.aborts.undecided(view),
+            "aborted": self.aborts.latest,
+            "differs": self.divergence.differs,
+            "unlike": self.agreement.differing(view.connected),
             "stemmer": stemmer_version(),
             "leader": view.leader,
-            "leader_reachable": view.leader == self._config.address or view.leader in view.connected,
-            "leader_silent": self._driver.leader_silent,
+            "leader_reachable": view.leader == self.config.address or view.leader in view.connected,
+            "leader_silent": self.driver.leader_silent,
             "term": view.term,
             "election_timeout": round(view.election_timeout, 3),
             "commit_index": view.commit_index,
             "last_index": view.last_index,
-            "applied_index": self._applier.applied.index,
+            "applied_index": self.applier.applied.index,
             "version": state.base.version,
             "lineage": state.base.lineage.hex(),
             "digest": state.digest.hex(),
             "protocol": protocol,
-            "sqlite_move": self._sqlite_move.status(view),
-            "applying": _applying_status(self._busy.here()),
-            "wal_bytes": self._applier.wal_bytes,
+            "sqlite_move": self.sqlite_move.status(view),
+            "applying": _applying_status(self.busy.here()),
+            "wal_bytes": self.applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
             "members": members,
             "critical_zones": critical_zones([m["zone"] for m in members if m["address"] in view.members.voters]),
-            "priorities_paused": self._preference.paused,
+            "priorities_paused": self.preference.paused,
             "waiting_to_join": view.waiting,
             "problem": view.problem,
-            "host": {"pid": os.getpid(), "reluctant": self._config.reluctant},
+            "host": {"pid": os.getpid(), "reluctant": self.config.reluctant},
             "lease": self.at_work(),
             "write_lock": write_lock_status(
-                [write_lock_report(self._lease_queue, self._leader.sequencer), *turns], waits
+                [write_lock_report(self.lease_queue, self.leader.sequencer), *turns], waits
             ),
-            "waiting": len(self._leader.sequencer) + len(self._lease_queue),
+            "waiting": len(self.leader.sequencer) + len(self.lease_queue),
             "queue": self._queue(),
             "transactions": [
                 _transaction(address, row) for address in sorted(transactions) for row in transactions[address]
@@ -180,12 +155,12 @@ class Report:
         }
 
     def _stuck(self) -> str | None:
-        stuck = self._applier.stuck
+        stuck = self.applier.stuck
         return None if stuck is None else str(stuck)
 
     def _snapshot_age(self) -> float | None:
         """Return the age in seconds of the oldest SQLite read snapshot that is open in this process, or None."""
-        oldest = self._host.oldest_snapshot()
+        oldest = self.host.oldest_snapshot()
         return None if oldest is None else round(monotonic() - oldest.since, 3)
 
     def at_work(self) -> str | None:
@@ -193,27 +168,27 @@ class Report:
 
         For another node, the description comes from that node's report, which may be half a second old.
         """
-        holder = self._leader.sequencer.holder
-        if self._lease_queue.holder is not None or holder is None or holder.source == self._config.address:
-            return self._lease_queue.who()
-        write_lock: str | None = self._member_reports.latest.get(holder.source, {}).get("turn")
+        holder = self.leader.sequencer.holder
+        if self.lease_queue.holder is not None or holder is None or holder.source == self.config.address:
+            return self.lease_queue.who()
+        write_lock: str | None = self.member_reports.latest.get(holder.source, {}).get("turn")
         return write_lock
 
     def _queue(self) -> list[str]:
         """Describe the transactions that wait for the write lease: this node's and, on the leader, other nodes'."""
-        others = [claim.who for claim in self._leader.sequencer.waiting() if claim.source != self._config.address]
-        return [*self._lease_queue.waiting(), *others][:QUEUE_SHOWN]
+        others = [claim.who for claim in self.leader.sequencer.waiting() if claim.source != self.config.address]
+        return [*self.lease_queue.waiting(), *others][:QUEUE_SHOWN]
 
     def _transactions_by_member(self) -> dict[str, list[tuple[Any, ...]]]:
         """Return the transactions of this node and of each member that reports transactions."""
-        reports = self._member_reports.recent()
+        reports = self.member_reports.recent()
         others = {peer: report.get("transactions") or [] for peer, report in reports.items()}
-        return {self._config.address: self._transactions.to_report(), **others}
+        return {self.config.address: self.transactions.to_report(), **others}
 
     def _role(self, view: RaftView) -> str:
-        if self._host.failed:
+        if self.host.failed:
             return "failed"
-        me = view.members.get(self._config.address)
+        me = view.members.get(self.config.address)
         if view.waiting or (me is None and view.role == "follower"):
             return "joining"
         return view.role if me is None or me.role is Role.VOTER else me.role.value
@@ -221,12 +196,12 @@ class Report:
     def _member(self, member: Member, view: RaftView) -> MemberStatus:
         """Return a member's status as seen from this node. The member's own report is up to half a second old."""
         address = member.address
-        own = address == self._config.address
+        own = address == self.config.address
         report: MemberReport = (
-            {**self.progress(), "heard": monotonic()} if own else self._member_reports.latest.get(address, {})
+            {**self.progress(), "heard": monotonic()} if own else self.member_reports.latest.get(address, {})
         )
         applied = report.get("applied")
-        space: Any = self._disk_space.of_member(address, report.get("space") or {})
+        space: Any = self.disk_space.of_member(address, report.get("space") or {})
         role = "leader" if address == view.leader else "unknown" if view.leader is None else "follower"
         if member.role is not Role.VOTER:
             role = member.role.value
@@ -237,7 +212,7 @@ class Report:
             "round_trip": view.round_trips.get(address),
             "applied": applied,
             "lag": None if applied is None else max(_commit_index(report, view) - applied, 0),
-            "catching_up": self._catching_up.of(address),
+            "catching_up": self.catching_up.of(address),
             "version": report.get("version"),
             "digest": report.get("digest"),
             "failed": report.get("failed"),
@@ -250,39 +225,39 @@ class Report:
             "zone": report.get("zone") or None,
             "applying": report.get("applying"),
             "heard": round(monotonic() - report["heard"], 3) if report else None,
-            **self._measures.of_member(address, report),
+            **self.measures.of_member(address, report),
             "space": space,
         }
 
     def progress(self) -> MemberReport:
         """Return the report that this node sends to the other members twice a second."""
-        state = self._applier.state
+        state = self.applier.state
         return {
-            "applied": self._applier.applied.index,
+            "applied": self.applier.applied.index,
             "version": state.base.version,
             "digest": state.digest.hex(),
-            "failed": self._host.failed,
-            "suspect": self._file_health.suspect,
+            "failed": self.host.failed,
+            "suspect": self.file_health.suspect,
             "stuck": self._stuck(),
-            "abort": self._aborts.blocked_entry,
+            "abort": self.aborts.blocked_entry,
             "state": [state.at, state.digest],
             "wants": self._wanted_copy(),
-            "verified": self._verification.latest,
-            "compared": self._maintenance.comparison.result,
-            "touched": self._note.touched,
-            **self._preference.progress(),
-            "speaks": self._config.protocols[1],
-            "turn": self._lease_queue.who(),
-            "turns": write_lock_report(self._lease_queue, self._leader.sequencer),
-            "transactions": self._transactions.to_report(),
-            "receiving": self._maintenance.receiving,
-            "lacking": sorted(self._driver.view.awaits_copies),
-            "archive": None if self._archiver is None else self._archiver.report(self._driver.view),
-            "applying": _applying_status(self._busy.here()),
-            "log_bytes": self._driver.log_bytes,
-            **self._measures.progress(),
-            **self._sqlite_move.progress(),
-            "space": self._disk_space.report,
+            "verified": self.verification.latest,
+            "compared": self.maintenance.comparison.result,
+            "touched": self.note.touched,
+            **self.preference.progress(),
+            "speaks": self.config.protocols[1],
+            "turn": self.lease_queue.who(),
+            "turns": write_lock_report(self.lease_queue, self.leader.sequencer),
+            "transactions": self.transactions.to_report(),
+            "receiving": self.maintenance.receiving,
+            "lacking": sorted(self.driver.view.awaits_copies),
+            "archive": None if self.archiver is None else self.archiver.report(self.driver.view),
+            "applying": _applying_status(self.busy.here()),
+            "log_bytes": self.driver.log_bytes,
+            **self.measures.progress(),
+            **self.sqlite_move.progress(),
+            "space": self.disk_space.report,
         }
 
     def _wanted_copy(self) -> int | None:
@@ -290,11 +265,11 @@ class Report:
 
         A node requests a snapshot when it is suspect, stuck with another SQLite, or stuck for COPY_AFTER_SECONDS.
         """
-        if self._file_health.wants_copy() and self._driver.halted:
-            return self._maintenance.useful_from
-        stuck, at_once = self._applier.stuck, self._applier.confirmation.needed
+        if self.file_health.wants_copy() and self.driver.halted:
+            return self.maintenance.useful_from
+        stuck, at_once = self.applier.stuck, self.applier.confirmation.needed
         if stuck is not None and (at_once or monotonic() - stuck.since > COPY_AFTER_SECONDS):
-            return self._driver.installable_from
+            return self.driver.installable_from
         return None
 
 

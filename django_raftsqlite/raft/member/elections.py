@@ -6,6 +6,7 @@ Before an election, a member checks with PreVote that the election can be won (R
 from __future__ import annotations
 
 from collections.abc import Callable, Set
+from dataclasses import dataclass
 
 from .. import clock
 from ..config import RaftConfig
@@ -51,6 +52,7 @@ class PreVote:
         self._granted = set()
 
 
+@dataclass(eq=False, repr=False)
 class Elections:
     """Keeps a working leader in office, and allows only elections that can be won.
 
@@ -62,26 +64,16 @@ class Elections:
     as signs of life, too (:meth:`bytes_arrived`).
     """
 
-    def __init__(
-        self,
-        config: RaftConfig,
-        raft: Consensus,
-        peers: Peers,
-        outbox: Outbox,
-        *,
-        admission: Admission,
-        bootstrapping: Bootstrapping,
-        prevote: PreVote,
-        reluctance: Reluctance,
-    ) -> None:
-        self._config = config
-        self._raft = raft
-        self._peers = peers
-        self._outbox = outbox
-        self._admission = admission
-        self._bootstrapping = bootstrapping
-        self._pre_vote = prevote
-        self._reluctance = reluctance
+    config: RaftConfig
+    raft: Consensus
+    peers: Peers
+    outbox: Outbox
+    admission: Admission
+    bootstrapping: Bootstrapping
+    prevote: PreVote
+    reluctance: Reluctance
+
+    def __post_init__(self) -> None:
         self._leader_heard = float("-inf")
         self._followed: tuple[str, int] | None = None  # the latest leader and term, even after a timeout
         self._grace_given = False
@@ -90,12 +82,12 @@ class Elections:
     @property
     def leader_alive(self) -> bool:
         """Whether a working leader exists, so that no other member should be elected (Raft thesis section 4.2.3)."""
-        raft = self._raft
+        raft = self.raft
         if raft.is_leader:
             return self.heard_quorum(raft.min_election_timeout)
         moment = clock.now() - raft.min_election_timeout
         # A leader whose session has closed counts as lost at once.
-        return self._latest_leader in self._peers.sessions and self._leader_heard > moment
+        return self._latest_leader in self.peers.sessions and self._leader_heard > moment
 
     @property
     def _latest_leader(self) -> str | None:
@@ -104,12 +96,12 @@ class Elections:
         The value is None once that leader has requested a pre-vote, which shows that it has stepped down.
         """
         followed = self._followed
-        return followed[0] if followed is not None and followed[1] == self._raft.term else None
+        return followed[0] if followed is not None and followed[1] == self.raft.term else None
 
     def heard_quorum(self, seconds: float) -> bool:
         """Return whether this leader has heard from a quorum in the last ``seconds``."""
         moment = clock.now() - seconds
-        return self._raft.log.members.quorum(self._raft.heard_since(moment))
+        return self.raft.log.members.quorum(self.raft.heard_since(moment))
 
     def note_peer_commit(self, peer: str, index: int, term: int) -> tuple[int, int] | None:
         """Record that ``peer`` has committed entry ``index`` of ``term``, so that no member with a shorter log leads.
@@ -121,7 +113,7 @@ class Elections:
         index and last index as the bounds of the divergence (see :func:`~..net.history.parting`). Otherwise return
         None.
         """
-        raft = self._raft
+        raft = self.raft
         if raft.is_leader and raft.last_index < index and 0 < term <= raft.term:
             return raft.commit_index, raft.last_index
         if (index, term) > (self._committed, self._committed_term):
@@ -135,7 +127,7 @@ class Elections:
         The peer's log has then diverged, so the peer's report is discarded and no longer keeps this member from
         leading. An unknown term is stored as 0, and proves nothing.
         """
-        raft = self._raft
+        raft = self.raft
         commit = raft.commit_index
         if commit >= self._committed or not 0 < self._committed_term < (raft.term_at(commit) or 0):
             return False
@@ -145,24 +137,24 @@ class Elections:
     @property
     def lacks_entries(self) -> bool:
         """Whether another member has committed more than this log holds, so that this member must not lead."""
-        return self._raft.last_index < self._committed
+        return self.raft.last_index < self._committed
 
     def missing_entries(self) -> str | None:
         """Return a message for the operator if this member cannot lead because it lacks committed entries.
 
         Return None if no entries are missing, or if the member that reported the entries is connected.
         """
-        source, reachable = self._committed_there, self._peers.recognised
+        source, reachable = self._committed_there, self.peers.recognised
         if not self.lacks_entries or source in reachable:
             return None
-        if self._raft.log.members.quorum({*reachable, self._config.address}):
+        if self.raft.log.members.quorum({*reachable, self.config.address}):
             # The reachable members may have the entries, and a leader.
             advice = "If no member has a leader, see docs/runbook.md#no-quorum"
         else:
             advice = "If a majority is gone for good, run `manage.py raft recover` on the most up-to-date node"
         return (
             f"{source} has committed log entries up to {self._committed}, this node only has them up to "
-            f"{self._raft.last_index}, and a node with fewer entries cannot lead. Start {source}, or repair the link "
+            f"{self.raft.last_index}, and a node with fewer entries cannot lead. Start {source}, or repair the link "
             f"to it. {advice}"
         )
 
@@ -170,8 +162,8 @@ class Elections:
         """Record that the leader of ``term`` was heard at ``moment``."""
         self._followed, self._leader_heard = (leader, term), moment
         self._grace_given = False
-        self._pre_vote.end()
-        self._reluctance.led()
+        self.prevote.end()
+        self.reluctance.led()
 
     def answered(self) -> None:
         """Record that a follower has replied to this leader, so that :meth:`allow_for_stall` may extend again.
@@ -185,15 +177,15 @@ class Elections:
 
         Like an acknowledgement, this keeps the leader from stepping down for lack of a quorum.
         """
-        if self._raft.is_leader and peer in self._peers.recognised:
-            self._raft.heard(peer, moment)
+        if self.raft.is_leader and peer in self.peers.recognised:
+            self.raft.heard(peer, moment)
 
     def bytes_arrived(self, peer: str, moment: float) -> bool:
         """Treat bytes of an incomplete message as proof that ``peer`` was alive at ``moment``.
 
         If the peer is the leader and the bytes are the newest sign of life, postpone the election and return True.
         """
-        raft = self._raft
+        raft = self.raft
         self.follower_alive(peer, moment)
         if peer != self._latest_leader or moment <= self._leader_heard:
             return False
@@ -203,7 +195,7 @@ class Elections:
 
     def disconnected(self, peer: str) -> None:
         """Handle a closed connection to ``peer``. If the peer is the leader, start an election sooner."""
-        raft = self._raft
+        raft = self.raft
         if peer == raft.leader:
             # Usually the leader's process has ended. PreVote and leader stickiness protect a leader that is alive.
             soon = clock.now() + (raft.election_timeout() - raft.min_election_timeout) / 2
@@ -216,7 +208,7 @@ class Elections:
         leader (or, on a leader, a follower) is heard again: a machine that is always late must still hold elections
         and step down (audit R15).
         """
-        raft, grace = self._raft, self._config.heartbeat
+        raft, grace = self.raft, self.config.heartbeat
         if self._grace_given or raft.alone:
             return
         if raft.is_leader:
@@ -232,12 +224,12 @@ class Elections:
         An eligible member may do so if it is the only voter, has won the pre-vote, or was chosen as the leader's
         successor. Otherwise a round of pre-votes begins once the election deadline has passed.
         """
-        raft = self._raft
+        raft = self.raft
         if raft.is_leader:
             return
         now = clock.now()
-        may_stand = raft.may_stand and not self._admission.waiting and self._admission.removed is None
-        may_stand = may_stand and self._bootstrapping.may_stand and not self.lacks_entries
+        may_stand = raft.may_stand and not self.admission.waiting and self.admission.removed is None
+        may_stand = may_stand and self.bootstrapping.may_stand and not self.lacks_entries
         if raft.alone and may_stand:
             raft.may_campaign, raft.election_deadline = True, float("-inf")
             return
@@ -247,43 +239,43 @@ class Elections:
                 raft.election_deadline = now + raft.election_timeout()
                 raft.lose_leader()
             return
-        raft.may_campaign = raft.transfer_pending or self._pre_vote.won
-        if raft.may_campaign or raft.election_deadline >= now or not self._peers.sessions:
+        raft.may_campaign = raft.transfer_pending or self.prevote.won
+        if raft.may_campaign or raft.election_deadline >= now or not self.peers.sessions:
             return
         timeout = raft.election_timeout()
         raft.election_deadline = now + timeout
         raft.lose_leader()
-        if not self._reluctance.holds_back(now, timeout):
+        if not self.reluctance.holds_back(now, timeout):
             self._request_pre_votes()
 
     def _request_pre_votes(self) -> None:
-        raft, term = self._raft, self._raft.term + 1
-        self._pre_vote.begin(term)
-        for peer in sorted(self._peers.recognised & raft.log.members.voters):
+        raft, term = self.raft, self.raft.term + 1
+        self.prevote.begin(term)
+        for peer in sorted(self.peers.recognised & raft.log.members.voters):
             request = {
                 "type": "pre_vote",
                 "term": term,
                 "last_log_index": raft.last_index,
                 "last_log_term": raft.term_at(raft.last_index),
             }
-            self._outbox.send(peer, request)
+            self.outbox.send(peer, request)
 
     def granted(self, peer: str, term: int) -> bool:
         """Record a peer's pre-vote for this member, and return whether the election should begin."""
-        self._pre_vote.grant(peer, term)
-        if self._pre_vote.won:
-            self._raft.election_deadline = float("-inf")
-        return self._pre_vote.won
+        self.prevote.grant(peer, term)
+        if self.prevote.won:
+            self.raft.election_deadline = float("-inf")
+        return self.prevote.won
 
     def answer(self, peer: str, message: Message) -> None:
         """Handle a pre-vote request, and grant the pre-vote if this member would vote for the peer."""
-        raft = self._raft
+        raft = self.raft
         if message["term"] <= raft.term:
-            self._outbox.send(peer, {"type": "higher_term", "term": raft.term})
+            self.outbox.send(peer, {"type": "higher_term", "term": raft.term})
             return
         if peer == self._latest_leader:
             self._followed = None  # The leader has stepped down, but may still be sending a copy of the database.
         candidate_end = (message["last_log_term"], message["last_log_index"])
         own_end = (raft.term_at(raft.last_index), raft.last_index)
         if not self.leader_alive and candidate_end >= own_end and message["last_log_index"] >= self._committed:
-            self._outbox.send(peer, {"type": "pre_vote_reply", "term": message["term"]})
+            self.outbox.send(peer, {"type": "pre_vote_reply", "term": message["term"]})

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from math import inf
 
 from ...common.clock import boottime
@@ -93,50 +93,48 @@ class ReadLease:
             self.publish(self.until, self._needed)
 
 
+@dataclass(eq=False, repr=False)
 class Grants:
     """A leader's decisions about requests for read leases. Only the loop thread uses an instance."""
 
-    def __init__(
-        self, address: str, raft: Consensus, peers: Peers, *, membership: Membership, round_trips: RoundTrips
-    ) -> None:
-        self._address = address
-        self._raft = raft
-        self._peers = peers
-        self._membership = membership
-        self._round_trips = round_trips
+    address: str
+    raft: Consensus
+    peers: Peers
+    membership: Membership
+    round_trips: RoundTrips
 
     def grant(self, peer: str, term: int) -> tuple[float, int] | None:
         """Grant a lease to ``peer``, which may be this member, and return its seconds and the commit index; or None.
 
         The peer has asked in ``term``, and a quorum must have confirmed this leader since.
         """
-        raft = self._raft
+        raft = self.raft
         if term != raft.term or not raft.established:
             return None
         newest, committed = raft.log.members, raft.log.members_at(raft.commit_index)
         if not newest.read_lease_ms and not newest.bootstrapping:
             with suppress(ChangeRefused):  # The next request tries again.
-                self._membership.change(lambda members: replace(members, read_lease_ms=LEASE_MS))
+                self.membership.change(lambda members: replace(members, read_lease_ms=LEASE_MS))
         # Every later leader has the committed configuration, and learns from it whom to wait for, and for how long.
         member, known, seconds = newest.get(peer), committed.get(peer), committed.read_lease_ms / 1000
         if not (seconds and member and known and member.id and member.id == known.id):
             return None
-        if peer != self._address and not (self._is_quick(member, seconds) and raft.holders.grant(member, seconds)):
+        if peer != self.address and not (self._is_quick(member, seconds) and raft.holders.grant(member, seconds)):
             return None
         return seconds, raft.commit_index
 
     def release(self, peer: str) -> None:
         """Stop waiting for a peer that has ended its lease."""
-        if peer in self._peers.sessions:
-            self._raft.holders.release(self._peers.id_of(peer))
+        if peer in self.peers.sessions:
+            self.raft.holders.release(self.peers.id_of(peer))
 
     def _is_quick(self, member: Member, seconds: float) -> bool:
         """Return whether a member acknowledges entries nearly as soon as a majority, and can renew in time."""
-        voters = self._raft.members.voters
-        others = sorted(self._delay(voter) for voter in voters if voter != self._address)
-        majority = [0.0, *others][len(voters) // 2] if self._address in voters else 0.0
+        voters = self.raft.members.voters
+        others = sorted(self._delay(voter) for voter in voters if voter != self.address)
+        majority = [0.0, *others][len(voters) // 2] if self.address in voters else 0.0
         return self._delay(member.address) <= min(1.25 * majority + MAX_EXTRA_DELAY_SECONDS, seconds / 2)
 
     def _delay(self, peer: str) -> float:
-        trip = self._round_trips.to(peer)
-        return max(trip, self._raft.delay(peer)) if trip is not None and peer in self._peers.recognised else inf
+        trip = self.round_trips.to(peer)
+        return max(trip, self.raft.delay(peer)) if trip is not None and peer in self.peers.recognised else inf

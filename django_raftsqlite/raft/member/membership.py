@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from .. import clock
@@ -137,6 +138,7 @@ def admitted(members: Members, address: str, member_id: bytes, *, learner: bool,
     return members.readmit(address, member_id)
 
 
+@dataclass(eq=False, repr=False)
 class Membership:
     """Changes the members one at a time (Raft thesis chapter 4), and handles the messages about membership.
 
@@ -146,32 +148,21 @@ class Membership:
     older nodes.
     """
 
-    def __init__(
-        self,
-        config: RaftConfig,
-        log: RaftLog,
-        raft: Consensus,
-        peers: Peers,
-        outbox: Outbox,
-        *,
-        admission: Admission,
-        leadership_transfer: LeadershipTransfer,
-        installation: Installation,
-        round_trips: RoundTrips,
-        replica: Replica,
-    ) -> None:
-        self._address = config.address
-        self._log = log
-        self._raft = raft
-        self._peers = peers
-        self._outbox = outbox
-        self._admission = admission
-        self._leadership_transfer = leadership_transfer
-        self._installation = installation
-        self._round_trips = round_trips
-        self._replica = replica
-        self._catch_up = CatchUp(config.election_timeout)
-        self._certificates_only = config.certificate is not None and not config.secret
+    config: RaftConfig
+    log: RaftLog
+    raft: Consensus
+    peers: Peers
+    outbox: Outbox
+    admission: Admission
+    leadership_transfer: LeadershipTransfer
+    installation: Installation
+    round_trips: RoundTrips
+    replica: Replica
+
+    def __post_init__(self) -> None:
+        self._address = self.config.address
+        self._catch_up = CatchUp(self.config.election_timeout)
+        self._certificates_only = self.config.certificate is not None and not self.config.secret
         self._noticed: dict[str, int] = {}
         self._introduced = float("-inf")
         self._requests: dict[bytes, int] = {}
@@ -187,10 +178,10 @@ class Membership:
         ``request`` is the id of an operator's request. Such a request is refused until a majority of the new voters
         has replied since the first attempt, so the caller must retry with the same id.
         """
-        raft = self._raft
+        raft = self.raft
         if not raft.is_leader:
             raise ChangeRefused("this node does not lead the cluster", passing=True)
-        members = self._log.members
+        members = self.log.members
         changed = make(members)
         for address in changed.by_address.keys() - members.by_address.keys():
             check_address(address)
@@ -201,16 +192,16 @@ class Membership:
             )
         heard = raft.heard_since(clock.now() - 2 * raft.min_election_timeout)
         # Keep only the peers whose acknowledgements will count, so that the change can be committed.
-        ids = self._peers.bindable
+        ids = self.peers.bindable
         heard &= {self._address, *(peer for peer in ids if changed.recognises(peer, ids[peer]))}
         check(members, changed, commit_index=raft.commit_index, established=raft.established, heard=heard)
-        if self._leadership_transfer.yielding:  # A successor that lacks the new entry would lose the election.
+        if self.leadership_transfer.yielding:  # A successor that lacks the new entry would lose the election.
             raise ChangeRefused("the leader is handing over to another member; try again", passing=True)
         if request is not None:
             self._confirm(request, changed, heard)
         place = raft.append_members(changed)
         assert place is not None
-        self._replica.review()
+        self.replica.review()
         return place[0]
 
     def _confirm(self, request: bytes, changed: Members, heard: Set[str]) -> None:
@@ -219,10 +210,10 @@ class Membership:
         The proof is a reply to a message sent after the request, usually a heartbeat. An earlier reply is not enough,
         because the sender may have lost power since.
         """
-        first_seq = self._requests.setdefault(request, self._outbox.seq + 1)
+        first_seq = self._requests.setdefault(request, self.outbox.seq + 1)
         if len(self._requests) > REQUESTS_KEPT:
             del self._requests[next(iter(self._requests))]
-        answered = {peer for peer, seq in self._peers.answered.items() if seq >= first_seq} | {self._address}
+        answered = {peer for peer, seq in self.peers.answered.items() if seq >= first_seq} | {self._address}
         if not changed.quorum(heard & answered):
             silent = ", ".join(sorted(changed.voters - (heard & answered)))
             raise ChangeRefused(f"the leader is still waiting for an answer from {silent}; try again", passing=True)
@@ -234,30 +225,30 @@ class Membership:
         This is the case if the database has changes that never passed through the log. Truncation forces the new node
         to start from a snapshot, which includes those changes.
         """
-        return self._log.first_index <= int(self._log.get_meta(UNLOGGED) or 0)
+        return self.log.first_index <= int(self.log.get_meta(UNLOGGED) or 0)
 
     def tick(self, now: float) -> None:
         """Do the periodic work: request admission, promote newcomers, notify non-members, and detect removal."""
         # A session from before this node recorded the initial members proves nothing, and is about to end.
-        if self._peers.strangers and not self.sessions_stale and self._admission.abandon_bootstrapping():
-            self._log.sync()
-            self._replica.review()
+        if self.peers.strangers and not self.sessions_stale and self.admission.abandon_bootstrapping():
+            self.log.sync()
+            self.replica.review()
         self._request_admission(now)
-        if self._raft.is_leader:
+        if self.raft.is_leader:
             self._lead(now)
         self._notify_non_members()
         self._introduce_leader(now)
-        self._admission.review_introduction(led_by_member=self._raft.leader in self._log.members)
+        self.admission.review_introduction(led_by_member=self.raft.leader in self.log.members)
         self._check_removal()
 
     def _request_admission(self, now: float) -> None:
-        if not self._admission.waiting or now - self._requested_at < JOIN_INTERVAL_SECONDS:
+        if not self.admission.waiting or now - self._requested_at < JOIN_INTERVAL_SECONDS:
             return
-        request = self._admission.join_request()
+        request = self.admission.join_request()
         if request is not None:
             self._requested_at = now
-            for peer in sorted(self._peers.sessions):
-                self._outbox.send(peer, dict(request))
+            for peer in sorted(self.peers.sessions):
+                self.outbox.send(peer, dict(request))
 
     def _lead(self, now: float) -> None:
         """Do the leader's periodic work on the configuration.
@@ -265,27 +256,27 @@ class Membership:
         Resign if no longer a voter. Otherwise record the members' missing log ids, or promote a learner that has
         joined as a future voter and has caught up.
         """
-        members, raft = self._log.members, self._raft
+        members, raft = self.log.members, self.raft
         if not raft.established or members.index > raft.commit_index:
             return
         if self._address not in members.voters:
-            self._leadership_transfer.to_whoever_is_ready()
+            self.leadership_transfer.to_whoever_is_ready()
             raft.resign()
             return
-        ids = unbound(members, {**self._peers.bindable, self._address: self._log.member_id})
-        if self._log.get_meta(RENAMED):
+        ids = unbound(members, {**self.peers.bindable, self._address: self.log.member_id})
+        if self.log.get_meta(RENAMED):
             ids = {"": b""}
-        newcomers = {m.address for m in members if m.role is Role.NEWCOMER} & self._peers.recognised
+        newcomers = {m.address for m in members if m.role is Role.NEWCOMER} & self.peers.recognised
         if self._promotable is not None:
             newcomers &= self._promotable
         self._catch_up.keep(newcomers)
         try:
             if ids:
                 self.change(lambda members: members.bind(ids))
-                self._log.set_meta(RENAMED, b"")
+                self.log.set_meta(RENAMED, b"")
                 return
             for peer in sorted(newcomers):
-                distance = self._round_trips.to(peer) or 0.0
+                distance = self.round_trips.to(peer) or 0.0
                 if self._catch_up.caught_up(peer, raft.match(peer), raft.last_index, now, distance=distance):
                     self.change(lambda members, peer=peer: members.promote(peer))  # type: ignore[misc]
                     return
@@ -299,7 +290,7 @@ class Membership:
     @property
     def _settled(self) -> bool:
         """Whether this node is admitted and the newest configuration is committed."""
-        return not self._admission.waiting and 0 < self._log.members.index <= self._raft.commit_index
+        return not self.admission.waiting and 0 < self.log.members.index <= self.raft.commit_index
 
     def excluded_at(self, address: str) -> int:
         """Return the index of the committed configuration that shows that ``address`` is not a member.
@@ -307,7 +298,7 @@ class Membership:
         Return 0 if the address is a member, if the newest configuration is uncommitted, or if this node is not
         admitted yet.
         """
-        members = self._log.members
+        members = self.log.members
         return members.index if self._settled and address not in members else 0
 
     def on_not_member(self, peer: str, index: int) -> None:
@@ -323,7 +314,7 @@ class Membership:
 
         A peer gets the notice once per session and configuration.
         """
-        members, peers = self._log.members, self._peers
+        members, peers = self.log.members, self.peers
         if not self._settled:
             return
         for peer in peers.sessions.keys() - peers.recognised:
@@ -338,7 +329,7 @@ class Membership:
                 continue  # The session began before the peer was admitted, and is about to restart.
             self._noticed[peer] = members.index
             known_as = b"" if member is None else member.id or bytes(ID_BYTES)
-            self._outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
+            self.outbox.send(peer, {"type": "not_member", "index": members.index, "id": known_as})
 
     def _introduce_leader(self, now: float) -> None:
         """Periodically send the leader's address to the other followers, in a cluster without a shared secret.
@@ -346,27 +337,27 @@ class Membership:
         With certificates alone, a member refuses connections from addresses that it does not know. A member that was
         offline may not know the leader, and would otherwise never receive the entry that adds the leader.
         """
-        leader = self._raft.leader
+        leader = self.raft.leader
         due = self._certificates_only and now - self._introduced >= INTRODUCE_SECONDS
-        if not due or leader not in self._peers.recognised:
+        if not due or leader not in self.peers.recognised:
             return
         self._introduced = now
-        for peer in sorted(self._peers.recognised - {leader}):
-            self._outbox.send(peer, {**_NO_ADMISSION, "leader": leader})
+        for peer in sorted(self.peers.recognised - {leader}):
+            self.outbox.send(peer, {**_NO_ADMISSION, "leader": leader})
 
     def _check_removal(self) -> None:
         """Record this node's removal if the committed configuration lacks this node."""
-        members, admission = self._log.members, self._admission
+        members, admission = self.log.members, self.admission
         if (
             admission.waiting
             or admission.removed is not None
             or members.index <= admission.admitted_at
-            or self._raft.is_leader
+            or self.raft.is_leader
         ):
             return
-        if members.index <= self._raft.commit_index and self._address not in members:
+        if members.index <= self.raft.commit_index and self._address not in members:
             admission.leave(f"{self._address} was removed from the cluster (log entry {members.index})")
-            self._log.sync()
+            self.log.sync()
 
     def meet(self, named: frozenset[str], *, found: bool, search: str | None) -> None:
         """Take the peer addresses from a DNS lookup (``named``), which this node contacts while awaiting admission.
@@ -375,10 +366,10 @@ class Membership:
         cluster yet, create a cluster whose initial members are this node and ``named``. Later calls cannot change the
         initial members.
         """
-        admission, log = self._admission, self._log
+        admission, log = self.admission, self.log
         if not admission.waiting or admission.removed is not None:
             return
-        if found and self._installation.halted:
+        if found and self.installation.halted:
             found = False
             search = (
                 f"the database of {self._address} has content that its log {log.path} does not know, so it does not "
@@ -389,12 +380,12 @@ class Membership:
             admission.problem = None
             initial_members = named | {self._address}
             log.set_meta(CLUSTER, cluster_id(initial_members))
-            self._raft.found(Members.initial_members(initial_members))
+            self.raft.found(Members.initial_members(initial_members))
             log.sync()
             logger.info("This node is a founder of the cluster of %s", ", ".join(sorted(initial_members)))
             # The existing sessions began without a cluster id, and so carry only messages about membership.
             self.sessions_stale = True
-        self._replica.review()
+        self.replica.review()
 
     def disconnected(self, peer: str) -> None:
         """Forget that ``peer`` was notified of not being a member, so that the next session repeats the notice."""
@@ -404,43 +395,43 @@ class Membership:
         """Handle a message about membership (see ADMISSION), which may come from a node of another cluster."""
         match kind:
             case "join":
-                self._outbox.send(peer, self._answer_join(peer, message))
-            case "join_reply" if not self._admission.waiting:
-                if peer in self._peers.recognised and message["leader"] and self._certificates_only:
-                    self._admission.introduce(message["leader"])
+                self.outbox.send(peer, self._answer_join(peer, message))
+            case "join_reply" if not self.admission.waiting:
+                if peer in self.peers.recognised and message["leader"] and self._certificates_only:
+                    self.admission.introduce(message["leader"])
             case "join_reply":
-                if self._admission.on_reply(message):
-                    self._raft.forget_members()
-                    self._log.sync()
+                if self.admission.on_reply(message):
+                    self.raft.forget_members()
+                    self.log.sync()
                     # The existing sessions began before the admission, and so carry only messages about membership.
                     self.sessions_stale = True
             case "not_member":
-                self._admission.on_not_member(peer, message)
-                self._log.sync()
+                self.admission.on_not_member(peer, message)
+                self.log.sync()
 
     def _answer_join(self, peer: str, message: Message) -> Message:
         reply = dict(_NO_ADMISSION)
-        if self._admission.waiting:
+        if self.admission.waiting:
             return reply
-        if not self._raft.is_leader:
-            return {**reply, "leader": self._raft.leader or ""}
+        if not self.raft.is_leader:
+            return {**reply, "leader": self.raft.leader or ""}
         try:
             changed = admitted(
-                self._log.members,
+                self.log.members,
                 peer,
-                self._peers.id_of(peer),
+                self.peers.id_of(peer),
                 learner=message["learner"],
                 again=message["again"],
             )
             if changed is not None:
-                if self.closed_in == self._raft.term:
+                if self.closed_in == self.raft.term:
                     return reply  # the node repeats the request
                 self.change(lambda _: changed)
         except ChangeRefused as refused:
             return {**reply, "refused": str(refused)[:500]}
-        members = self._log.members
-        if members.index > self._raft.commit_index:
+        members = self.log.members
+        if members.index > self.raft.commit_index:
             return reply
-        cluster = self._log.get_meta(CLUSTER) or b""
+        cluster = self.log.get_meta(CLUSTER) or b""
         addresses = [member.address for member in members]
         return {**reply, "index": members.index, "cluster": cluster, "members": addresses}

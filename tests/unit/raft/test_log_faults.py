@@ -112,7 +112,7 @@ def test_new_addresses_must_identify_each_member(log, moved, reason):
 @pytest.mark.parametrize("leads", [True, False])
 def test_a_longer_committed_log_has_diverged_only_if_its_term_is_known_to_be_older(term, diverged, leads):
     elections = object.__new__(Elections)
-    elections._raft = SimpleNamespace(is_leader=leads, last_index=6, commit_index=5, term=3, term_at=lambda _: 3)
+    elections.raft = SimpleNamespace(is_leader=leads, last_index=6, commit_index=5, term=3, term_at=lambda _: 3)
     elections._committed = elections._committed_term = 0
     assert elections.note_peer_commit("b:1", 9, term) == ((5, 6) if diverged and leads else None)
     assert [elections.forgot(), elections.forgot()] == [diverged and not leads, False]
