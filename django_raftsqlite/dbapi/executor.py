@@ -762,8 +762,11 @@ class Executor:
                 return bound
         return adapt_all(parameters) or None
 
-    def _freshen(self, *, locks: bool = False, barrier: bool = True) -> None:
-        """Wait for the read level. A statement that ``locks`` or writes must find every acknowledged row."""
+    def _freshen(self, *, locks: bool = False, barrier: bool = True) -> bool:
+        """Wait for the read level. A statement that ``locks`` or writes must find every acknowledged row.
+
+        Return whether the node lags behind that level, as it may without a ``barrier``.
+        """
         freshness = LOCAL if self._reads is None else self._reads()
         is_current = freshness.level == "current"
         if self._seen is not None and (is_current or self._seen is not self._awaited):
@@ -776,9 +779,10 @@ class Executor:
         if takes_locks and freshness.level != "current" and (locks or freshness.level != "request"):
             freshness = freshness._replace(level="leader")  # no later check would notice a stale read
         if freshness.level == "current" and not barrier:
-            self._node.await_current(timeout=self.timeout, may_lag=True)
-        elif freshness is not LOCAL:
+            return self._node.await_current(timeout=self.timeout, may_lag=True)
+        if freshness is not LOCAL:
             ensure(freshness, self._node, self._readers, self.timeout)
+        return False
 
     def _catch_up_with(self, seen: Base) -> bool:
         """Wait for the outcome of the COMMITs that were under way when a transaction saw them in its session.

@@ -539,10 +539,11 @@ class Node(Protocol):
         This is ReadIndex (Raft thesis 6.4). Raises Unavailable, HostLost.
         """
 
-    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> bool:
         """Wait until this node has every write that anybody can have seen. Raises like :meth:`read_barrier`.
 
         A read that ``may_lag`` waits for the floors of its row locks instead, and needs only the newest leader.
+        Return whether the node lags.
         """
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:

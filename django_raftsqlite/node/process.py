@@ -207,10 +207,11 @@ class ProcessNode:
     def read_barrier(self, *, timeout: float) -> None:
         self._call(lambda backend, left: backend.read_barrier(timeout=left), timeout)
 
-    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
-        if self._lease_page.is_current(may_lag=may_lag):
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> bool:
+        lags = not self._lease_page.is_current()
+        if not lags or (may_lag and self._lease_page.is_current(may_lag=True)):
             self._backends.note("current_by_lease")
-            return
+            return lags
 
         def ask(backend: Backend, left: float) -> tuple[int, float]:
             before = boottime()
@@ -219,6 +220,7 @@ class ProcessNode:
 
         self._lease_page.trust(*self._call(ask, timeout))
         self._backends.note("current_by_leader")
+        return False
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         """Wait until this node has applied every entry that was committed more than ``limit`` seconds ago.

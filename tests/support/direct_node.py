@@ -215,8 +215,9 @@ class DirectNode:
         self._fail()
         self.barriers += 1
 
-    def await_current(self, *, timeout: float, may_lag: bool = False) -> None:
+    def await_current(self, *, timeout: float, may_lag: bool = False) -> bool:
         self.read_barrier(timeout=timeout)
+        return False
 
     def limit_staleness(self, limit: float, *, timeout: float) -> None:
         self._fail()

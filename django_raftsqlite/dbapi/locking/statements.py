@@ -32,10 +32,8 @@ FREE_RUNS = 4
 """The runs that do not count as waiting. A slow statement may need them although nobody is in its way."""
 
 _READS_MORE = re.compile(r"\b(SELECT|FROM|IN|OR|CONFLICT)\b|--|/\*", re.IGNORECASE)
-_BY_KEY = re.compile(
-    r'INSERT INTO (.*)|(?:UPDATE (.*)|SELECT (.*) FROM "?\w+"?) WHERE (?:"\w+"\.)?"?(\w+)"? = \?(?: LIMIT \d+)?'
-    r"(?: /\* raftsqlite: for update \*/)?"
-)
+_BY_KEY = re.compile(r'INSERT INTO (.*)|(?:UPDATE (.*)|SELECT (.*) FROM "?\w+"?) WHERE (?:"\w+"\.)?"?(\w+)"? = \?')
+_LOCKING_END = re.compile(r"(?: LIMIT \d+)? /\* raftsqlite: for update \*/$")
 
 
 class RolledBack(Exception):
@@ -55,8 +53,9 @@ class LockingStatement:
     As on PostgreSQL, it works on the rows that it found at its start. A write whose rerun finds others is restricted
     to those, which changes ``statement``. A SELECT leaves that to its :class:`~.selection.Selection`.
 
-    ``ids`` are those that the lock manager has given to the statement, in its ``term``. A statement ``needs_barrier``
-    unless it depends only on the rows that it locks, whose floors make it current.
+    ``ids`` are those that the lock manager has given to the statement, in its ``term``. A statement waits for the
+    read level once, and then ``is_current``. It need not if it depends only on the rows that it locks, since their
+    floors make it current.
     """
 
     outcome: Result | StatementError
@@ -68,7 +67,7 @@ class LockingStatement:
         self.term = self.runs = 0
         self.free_seconds = 0.0  # of the last run, by which the statement's deadline is postponed
         self._key = _only_key(statement.sql) if len(statement.sql) <= MAX_CACHED_LENGTH else None
-        self.needs_barrier = self._key is None
+        self.is_current = False
         self._locks = locks
         self.nowait = nowait
         self._action = Action.NOWAIT if nowait else Action.WAIT
@@ -119,15 +118,20 @@ class LockingStatement:
             statement = statement._replace(expect=result_digest(0, self.outcome))
         return Write(statement, self.access_set or NOT_ROWS, self._locks.statement_mark, changes_rows)
 
+    @property
+    def needs_barrier(self) -> bool:
+        """Whether the next run must wait for the read level."""
+        return self._key is None and not self.is_current
+
     def lacked_barrier(self, committed: CommittedState) -> bool:
         """Return whether the last run must be repeated, because it may have missed a row that it does not lock."""
         access_set = self.access_set
         rows = access_set.rows if access_set is not None and access_set.is_row_local else None
-        if self._key is None or (rows is not None and not self._key):
+        if self.is_current or (rows is not None and not self._key):
             return False
         table = committed.catalog.keys_of(committed.reader, rows[0][0]) if rows else None
         if table is None or table.automatic != self._key:
-            self._key, self.needs_barrier = None, True
+            self._key = None
         return self.needs_barrier
 
     def provisional_ids(self) -> NewIds | None:
@@ -206,7 +210,8 @@ class LockingStatement:
 @lru_cache(maxsize=512)
 def _only_key(sql: str) -> str | None:
     """Return the one column by which a statement finds its row, "" for a plain INSERT, and otherwise None."""
-    if (found := _BY_KEY.fullmatch(sql)) is None or _READS_MORE.search(found[1] or found[2] or found[3] or ""):
+    found = _BY_KEY.fullmatch(bare := _LOCKING_END.sub("", sql))
+    if found is None or _READS_MORE.search(found[1] or found[2] or found[3] or "") or (found[3] and bare == sql):
         return None
     return found[4] or ""
 

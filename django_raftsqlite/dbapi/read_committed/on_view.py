@@ -27,7 +27,7 @@ class NeedsLease(Exception):
 class ViewRunner:
     """Runs each statement on a borrowed private view, on which the write set is replayed if others have committed.
 
-    ``freshen`` waits for the read level.
+    ``freshen`` waits for the read level. Without a ``barrier`` it may let the node lag, and then returns True.
     """
 
     def __init__(self, writing: Writing, freshen: Callable[..., object]) -> None:
@@ -42,8 +42,9 @@ class ViewRunner:
         Raises NeedsLease, LargeWrite or NoView if only the speculative connection can run it.
         """
         node, activity, deadline, _, write_set, locks, pace = self._writing
-        waited, barrier, run.needs_barrier = locks.waited, run.needs_barrier, False
-        with self._borrowed_view(barrier=barrier) as view:
+        waited = locks.waited
+        run.is_current |= not self._await_read_level(barrier=run.needs_barrier)
+        with self._borrowed_view() as view:
             applied = view.committed.applied
             if not writes:
                 run.run(view.execute)
@@ -101,11 +102,14 @@ class ViewRunner:
         view.content = self._content
         return True
 
+    def _await_read_level(self, *, barrier: bool) -> object:
+        deadline = self._writing.deadline
+        return wait_for_write_lock(lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock())
+
     @contextmanager
-    def _borrowed_view(self, *, barrier: bool = True) -> Iterator[View]:
+    def _borrowed_view(self) -> Iterator[View]:
         """Lend a view of the newest state with the write set."""
-        node, activity, deadline, lease, write_set, _, pace = self._writing
-        wait_for_write_lock(lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock())
+        node, activity, _, lease, write_set, _, pace = self._writing
         try:
             view = self._view = node.views.borrow(activity, self._content, lease.pragmas)
             if view.content is not self._content:
@@ -145,8 +149,10 @@ class ViewRunner:
 
     def violates_foreign_keys(self) -> bool:
         """Return whether a deferred foreign key is certainly violated on the newest state."""
-        with suppress(NoView, OperationalError), self._borrowed_view() as view:  # COMMIT meets the same trouble
-            return view.violates_foreign_keys
+        with suppress(NoView, OperationalError):  # COMMIT meets the same trouble
+            self._await_read_level(barrier=True)
+            with self._borrowed_view() as view:
+                return view.violates_foreign_keys
         return False
 
     def commit(self, fences: Sequence[Fence]) -> None:
