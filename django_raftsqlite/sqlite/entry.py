@@ -12,7 +12,7 @@ import enum
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple, Protocol
 
 import msgpack
@@ -591,6 +591,12 @@ def result_digest(code: int, result: Result | None) -> bytes:
     """
     rows, rowcount = ([], -1) if result is None else (result.rows, result.rowcount)
     return hashlib.blake2b(pack((code, rows, rowcount)), digest_size=8).digest()
+
+
+@lru_cache(maxsize=64)
+def rowcount_digest(rowcount: int) -> bytes:
+    """Return the :func:`result_digest` of a write that returns no rows."""
+    return result_digest(0, Result(rowcount=rowcount))
 
 
 def pack(value: Any) -> bytes:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, groupby
 
-from ...sqlite.entry import Pinned, Result, SQLiteValue, Statement, result_digest
+from ...sqlite.entry import Pinned, SQLiteValue, Statement, rowcount_digest
 from ...sqlite.sql.table_keys import values_clause
 from ...sqlite.text import target_table
 
@@ -40,15 +40,14 @@ def merged(writes: Iterable[tuple[Statement, Pinned]]) -> Iterator[Statement]:
 
 def pinned_statement(original: Statement, shape: Pinned, values: Sequence[SQLiteValue]) -> Statement:
     """Return the statement that writes some rows' ``values``, with the clock and seed of the ``original``."""
-    sql, expect = _text_and_result(shape.before, shape.after, shape.width, len(values) // shape.width)
-    if shape.single and len(values) == shape.width:
-        sql = shape.single
-    return original._replace(sql=sql, parameters=values, expect=expect)
+    rows = len(values) // shape.width
+    sql = shape.single if shape.single and rows == 1 else _text(shape.before, shape.after, shape.width, rows)
+    return original._replace(sql=sql, parameters=values, expect=rowcount_digest(rows))
 
 
 @lru_cache(maxsize=64)
-def _text_and_result(before: str, after: str, width: int, rows: int) -> tuple[str, bytes]:
-    return before + values_clause(rows, width) + after, result_digest(0, Result(rowcount=rows))
+def _text(before: str, after: str, width: int, rows: int) -> str:
+    return before + values_clause(rows, width) + after
 
 
 def _last_of_each_row(values: list[SQLiteValue], shape: Pinned) -> list[SQLiteValue]:

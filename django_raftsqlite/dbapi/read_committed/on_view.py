@@ -104,7 +104,9 @@ class ViewRunner:
 
     def _await_read_level(self, *, barrier: bool) -> object:
         deadline = self._writing.deadline
-        return wait_for_write_lock(lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock())
+        return wait_for_write_lock(
+            lambda _: self._freshen(barrier=barrier), deadline.limits, deadline.for_write_lock()
+        )
 
     @contextmanager
     def _borrowed_view(self) -> Iterator[View]:

@@ -12,8 +12,10 @@ from typing import Any
 import apsw
 
 from .. import service_tables
+from ..determinism import clock
 from ..determinism.connections import SQLiteConnection
-from ..entry import AccessSet, Found, NewIds, Result, RowLock, Statement, make_statement, result_digest, unpack
+from ..determinism.vfs import raise_dropped
+from ..entry import AccessSet, Found, NewIds, Result, RowLock, Statement, rowcount_digest, unpack
 from ..errors import StatementError, convert_error
 from ..lock_modes import KEY, LOCKED, PROBE, WHOLE
 from ..replay.digest import Recorder
@@ -38,10 +40,17 @@ _COLLISIONS = {apsw.SQLITE_CONSTRAINT_UNIQUE, apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
 
 def replay(connection: SQLiteConnection, command: Replay, prepare: Callable[[str], object] = str) -> Result:
     """Run a write set's pinned statements. ``prepare`` is called with the SQL of each before it runs."""
-    for statement in (make_statement(each) for encoded in command.encoded for each in unpack(encoded)):
-        prepare(statement.sql)
-        if result_digest(0, run(connection, statement)) != statement.expect:
-            return Result(rowcount=0)
+    try:
+        for encoded in command.encoded:
+            for sql, parameters, moment, seed, expect in unpack(encoded):
+                prepare(sql)
+                clock.enter(moment, seed)
+                connection.execute(sql, parameters)
+                if rowcount_digest(connection.changes()) != expect:
+                    return Result(rowcount=0)
+    finally:
+        clock.leave()
+        raise_dropped()
     return Result()
 
 
