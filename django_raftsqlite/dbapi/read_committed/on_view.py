@@ -11,7 +11,7 @@ from ...exceptions import OperationalError
 from ...node.messages.locks import MAX_LOCKS
 from ...sqlite.dry_run.touched_rows import LargeWrite
 from ...sqlite.dry_run.views import NoView, View
-from ...sqlite.entry import Fence, Result
+from ...sqlite.entry import Fence, NewIds, Result
 from ...sqlite.errors import StatementError
 from ..locking.statements import LockingStatement
 from ..locking.write_set import Write
@@ -71,6 +71,9 @@ class ViewRunner:
 
     def _write_on(self, view: View, run: LockingStatement) -> bool:
         """Run a write, with ids from the lock manager. Return False if it needs a newer view."""
+        first = None if run.runs or run.ids else view.next_id(run.statement.sql)
+        if first and has_automatic_ids(run.statement, first) and not self._lock_with_ids(view, run, first):
+            return False
         view.content = None
         view.mark()
         while True:
@@ -88,7 +91,7 @@ class ViewRunner:
                 raise NeedsLease
             if used is None or not is_automatic:
                 break
-            if not run.lock_with_ids(used, view.committed.applied, self._make_room) or self._view is None:
+            if not self._lock_with_ids(view, run, used):
                 return False
             if run.provisional_ids() is None:
                 break
@@ -101,6 +104,9 @@ class ViewRunner:
         write_set.may_violate_foreign_keys |= view.violates_foreign_keys
         view.content = self._content
         return True
+
+    def _lock_with_ids(self, view: View, run: LockingStatement, ids: NewIds) -> bool:
+        return run.lock_with_ids(ids, view.committed.applied, self._make_room) and self._view is not None
 
     def _await_read_level(self, *, barrier: bool) -> object:
         deadline = self._writing.deadline

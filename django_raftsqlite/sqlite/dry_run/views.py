@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -13,13 +14,15 @@ import apsw
 from ...common.interruptions import Condition
 from ...common.shortages import is_shortage
 from ..determinism.functions import Registrar
-from ..entry import Result, Statement
+from ..entry import NewIds, Result, Statement
 from ..errors import convert_error
 from ..file.private_connection import PrivateConnection
 from ..replay.digest import Recorder
 from ..replay.write_sets import hash_definition, reservation
+from ..service_tables import PREFIX
 from ..sql.pragmas import StatePragmas
 from ..sql.table_keys import TableKeys, read_table_keys
+from ..text import target_table
 from .commands import Replay
 from .locking import Locking, replay, with_new_ids
 from .touched_rows import LargeWrite
@@ -29,6 +32,7 @@ logger = logging.getLogger("django_raftsqlite.sqlite")
 VIEWS_KEPT = 8
 """The number of views that a process keeps open. It opens more only for statements that have waited for one."""
 VIEW_WAIT_SECONDS = 0.1
+_ONE_ROW = re.compile(r"INSERT INTO [^()]+\([^()]+\) VALUES \([^()]+\)(?: RETURNING [^()]+)?")
 
 
 class NoView(Exception):
@@ -129,6 +133,14 @@ class View:
     def undo(self) -> None:
         """Undo the writes since :meth:`mark`."""
         self._connection.execute("ROLLBACK TO mark")
+
+    def next_id(self, sql: str) -> NewIds | None:
+        """Return the id that an INSERT of one row would take from a counter, unless it may lock anything else."""
+        table = self._keys_of(target_table(sql)) if _ONE_ROW.fullmatch(sql) else None
+        if table is None or not (table.automatic and table.reservable) or table.uniques or table.has_triggers:
+            return None
+        first = self._connection.execute(table.highest_id, (table.name,)).get + 1
+        return None if table.name.startswith(PREFIX) else NewIds(table.name, table.automatic, first, first, True)
 
     def continue_ids_from(self, table: str, first: int) -> None:
         """Make ``first`` the next id of a table with AUTOINCREMENT, unless that has passed it."""
