@@ -8,7 +8,6 @@
 - ``transaction.py``: what all transactions share. ``activity.py``: a transaction's id, age and work.
 - ``serializable.py``: a serializable transaction, with a drawing of its states.
 - ``script.py``: records a transaction's statements and results, so that the transaction can be revalidated.
-- ``cooperative.py``: yielding, which lets other writers run while a transaction is idle or waits for a row.
 - ``read_committed/``: transactions whose statements each see the newest state.
 - ``locking/``: a transaction's row locks and write set.
 - ``pinning.py``: rewrites an INSERT so that a revalidation returns the same ids.

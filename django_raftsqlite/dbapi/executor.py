@@ -36,7 +36,6 @@ from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
 from .capabilities import refuse_if_members_differ
-from .cooperative import CooperativeTransaction
 from .counting import Counting, Inserted
 from .errors import from_reader, from_statement, operational
 from .freshness import LOCAL, Freshness, ensure
@@ -631,7 +630,7 @@ class Executor:
     def _new(self, policy: Policy, deadline: Deadline, **options: Any) -> Transaction:
         shared, options = (self._node, self._readers, deadline), {"policy": policy, "fences": self.fences, **options}
         if policy.checks_reads:
-            return CooperativeTransaction(*shared, must_stay=self.must_stay, patient=self._patient, **options)
+            return SerializableTransaction(*shared, must_stay=self.must_stay, patient=self._patient, **options)
         return ReadCommittedTransaction(*shared, freshen=partial(self._freshen, locks=True), **options)
 
     def _open(self, mode: Mode, deadline: Deadline, **options: Any) -> Transaction:

@@ -11,7 +11,7 @@ from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 from ..sqlite.entry import NewIds, Result, Statement
-from ..sqlite.text import MAX_CACHED_LENGTH, Token, folded, located_tokens, quoted, tokens
+from ..sqlite.text import Token, cached_if_short, folded, located_tokens, quoted, tokens
 from .script import Step
 
 _ROWID_NAMES = frozenset({"rowid", "oid", "_rowid_"})
@@ -134,11 +134,10 @@ def _place(inserts: list[_NewRows], number: int) -> int:
 
 
 def _mentions(sql: str, table: str, column: str) -> bool:
-    words = _words(sql) if len(sql) <= MAX_CACHED_LENGTH else _words.__wrapped__(sql)
-    return table in words and not words.isdisjoint((column, *_ANY_COLUMN))
+    return table in (words := _words(sql)) and not words.isdisjoint((column, *_ANY_COLUMN))
 
 
-@lru_cache(maxsize=256)
+@cached_if_short(256)
 def _words(sql: str) -> frozenset[str]:
     return frozenset(folded(token.name) for token in tokens(sql))
 
@@ -148,8 +147,7 @@ def has_automatic_ids(statement: Statement, ids: NewIds) -> bool | None:
 
     Explicit ids must not be reserved: another writer would get the next one, which the transaction may name later.
     """
-    sql = statement.sql
-    columns = _columns(sql) if len(sql) <= MAX_CACHED_LENGTH else _columns.__wrapped__(sql)
+    columns = _columns(statement.sql)
     if columns is not None and columns.isdisjoint((folded(ids.column), *_ROWID_NAMES)):
         return True
     try:
@@ -158,7 +156,7 @@ def has_automatic_ids(statement: Statement, ids: NewIds) -> bool | None:
         return None
 
 
-@lru_cache(maxsize=256)
+@cached_if_short(256)
 def _columns(sql: str) -> frozenset[str] | None:
     """Return the columns that an INSERT fills, or None if it does not list them."""
     rest = dropwhile(lambda token: token.text.upper() != "INTO", tokens(sql))

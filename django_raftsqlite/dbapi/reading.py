@@ -7,7 +7,8 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -108,41 +109,15 @@ class Reader:
         return self.connection
 
 
+@dataclass(slots=True)
 class Answer:
     """The result of a statement. The rows are all in ``stream`` if that is set, or else all in ``rows``."""
 
-    __slots__ = ("columns", "inserted", "rowcount", "rows", "stream")
-
-    def __init__(
-        self,
-        columns: Columns = (),
-        rows: list[Row] | None = None,
-        stream: Stream | None = None,
-        rowcount: int = -1,
-        inserted: Inserted | None = None,
-    ) -> None:
-        self.columns = columns
-        self.rows: list[Row] = [] if rows is None else rows
-        self.stream = stream
-        self.rowcount = rowcount
-        self.inserted = inserted
-
-
-class StreamOwner(Protocol):
-    """The interface through which a Stream (a half-read SELECT) reports to the object that lent the reader.
-
-    ``lock`` is the Connection's lock. A stream calls ``began()`` when created, and ``finished()`` when the reader is
-    no longer needed.
-    """
-
-    @property
-    def lock(self) -> AbstractContextManager[Any]: ...
-
-    def began(self, stream: Stream) -> None: ...
-
-    def finished(self, reader: Reader) -> None: ...
-
-    def recover(self) -> None: ...
+    columns: Columns = ()
+    rows: list[Row] = field(default_factory=list)
+    stream: Stream | None = None
+    rowcount: int = -1
+    inserted: Inserted | None = None
 
 
 class Stream:
@@ -161,7 +136,7 @@ class Stream:
         raw: apsw.Cursor,
         reader: Reader,
         first: list[Row],
-        owner: StreamOwner,
+        owner: Readers,
         *,
         read: Read | None,
         failure: Exception | None,
@@ -298,7 +273,7 @@ class Stream:
             self._owner.finished(self.reader)
 
 
-def select(reader: Reader, sql: str, parameters: Any, owner: StreamOwner, read: Read | None = None) -> Answer:
+def select(reader: Reader, sql: str, parameters: Any, owner: Readers, read: Read | None = None) -> Answer:
     """Start a read on ``reader``, and finish at once if there are few rows.
 
     If given, ``read`` records the result in a transaction's script. Raise PEP 249's exceptions, or the errors of
@@ -398,7 +373,7 @@ class SnapshotHolder(Protocol):
 class Readers:
     """The readers that one Connection has borrowed from the node's pool. The caller holds ``lock``.
 
-    The class implements Owner and the pool's Borrower protocol. ``lock`` is the Connection's lock, and ``home`` is
+    The class implements the pool's Borrower protocol. ``lock`` is the Connection's lock, and ``home`` is
     the reader for the next statement. Invariant: an autocommit read never runs on a reader with a half-read SELECT
     (:meth:`idle`), because the read would share that SELECT's old snapshot and miss later writes.
     """

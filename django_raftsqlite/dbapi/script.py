@@ -27,6 +27,7 @@ KEPT_READS = 1000
 
 _TOGETHER = 100
 _OVERHEAD = 500
+_CONTROL = frozenset({"SAVEPOINT", "RELEASE", "ROLLBACK"})
 
 
 class Read:
@@ -89,12 +90,8 @@ class Read:
     def same(self, outcome: Result | StatementError) -> bool:
         """Return whether the ``outcome`` of :attr:`rerun` matches the original error, or the rows that were read."""
         if isinstance(outcome, StatementError):
-            return self.same_failure(outcome)
+            return (self.count, self.code, self.kind) == (0, outcome.code, outcome.kind)
         return not self.kind and outcome.rows == [self._answer()] if self._is_large else self.same_rows(outcome.rows)
-
-    def same_failure(self, error: StatementError) -> bool:
-        """Return whether the original read raised ``error`` before any row."""
-        return (self.count, self.code, self.kind) == (0, error.code, error.kind)
 
     def same_rows(self, rows: list[Row]) -> bool:
         """Return whether ``rows``, from a rerun, match the original result. Rows never fetched are not compared."""
@@ -179,7 +176,9 @@ class Script:
 
     def holds_on(self, reader: SQLiteConnection) -> bool:
         """Return whether a script without writes gives the same results in the snapshot that ``reader`` has open."""
-        reads = (item for item in self._items if isinstance(item, Read) and _is_query(item))
+        reads = (
+            item for item in self._items if isinstance(item, Read) and traits(item.statement.sql).verb not in _CONTROL
+        )
         return self.repeatable and all(read.same(_outcome(reader, read.rerun)) for read in reads)
 
     def add(self, item: Read | Step) -> None:
@@ -194,10 +193,6 @@ class Script:
             )
             return
         self._items.append(item)
-
-
-def _is_query(item: Read | Step) -> bool:
-    return isinstance(item, Read) and traits(item.statement.sql).verb not in {"SAVEPOINT", "RELEASE", "ROLLBACK"}
 
 
 def _outcome(reader: SQLiteConnection, command: Statement | HashRows) -> Result | StatementError:

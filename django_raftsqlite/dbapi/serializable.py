@@ -15,32 +15,41 @@ These are the values of :class:`Phase`::
 
 from __future__ import annotations
 
-from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import Any
 
 import apsw
 
 from ..common.clock import monotonic
 from ..common.interruptions import on_interruption
-from ..exceptions import HostLost, LeaseTimeout, TransactionConflict, Unavailable
-from ..node.api import Ended, LeaseLost, Moved, WriteSession
+from ..exceptions import CommitOutcomeUnknown, HostLost, LeaseTimeout, TransactionConflict, Unavailable
+from ..node.api import Conflict, Ended, LeaseLost, Moved, Urgency, WriteSession
+from ..node.messages.locks import ANY_TABLE, Action, Reply
 from ..sqlite.dry_run.commands import Command
-from ..sqlite.entry import Base, Counts, NewIds, Parameters, Result, Statement, result_digest
+from ..sqlite.entry import Base, Counts, NewIds, Parameters, Result, RowLock, Statement, result_digest
 from ..sqlite.errors import StatementError
+from ..sqlite.lock_modes import EVERYTHING, SHARED
+from ..sqlite.replay.write_sets import reservation
 from ..sqlite.sql.classify import FOR_UPDATE_SKIP_LOCKED, markers
 from ..sqlite.tables import read_base
 from .counting import Inserted
 from .errors import from_statement
-from .locking.owner import RowLocked
-from .pinning import NewRows
+from .locking.owner import NEWEST, RowLocked, RowLocks, rolled_back, still_locked
+from .locking.statements import LockingStatement, dry_run
+from .locking.write_set import TOO_LARGE
+from .pinning import NewRows, Pins
 from .reading import Reader
 from .script import Read, Script, Step
 from .transaction import Transaction
 from .waiting.deadline import is_outage
 from .waiting.lease_client import not_in_time
+
+UNSEEN_SECONDS = 0.1
+"""The longest time for which a transaction reads locally, without learning whether it still has the write lock."""
 
 
 class Phase(Enum):
@@ -69,12 +78,25 @@ class SerializableTransaction(Transaction):
     transaction is *revalidated*: the script runs again on the newest state, and the transaction continues if all
     results are the same. The same happens at the next read or write if the node has ended a snapshot that is too old.
 
+    The transaction *yields* (releases the write lock) to wait for a row lock, and when the host asks: if it idles
+    while other writers wait, and before the host exits. Its new rows must then keep their ids. So it yields with a
+    COMMIT that only raises the AUTOINCREMENT counters, and the script's INSERTs are rewritten to name their ids. It
+    stays for as long as the host allows if it could not go on afterwards, or if ``must_stay()`` is true.
+
+    If other transactions have row locks, each statement's access set is compared with them. If the policy
+    ``locks_rows``, the transaction reports its own locks before it yields, so that other writers wait for them. A
+    ``patient`` transaction in an exclusive mode waits for all row locks before it begins.
+
     Invariants: ``_script`` holds every result that the application saw, in order, also those that ROLLBACK TO has
     undone. ``_net`` holds the statements that COMMIT sends. ``new_rows`` has the ids that the transaction was given.
     """
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(
+        self, *arguments: Any, patient: bool = True, must_stay: Callable[[], bool] = lambda: False, **options: Any
+    ) -> None:
         super().__init__(*arguments, **options)
+        self._patient = patient
+        self._must_stay = must_stay
         self._timeout = self.deadline.limits.cluster
         self._snapshot_lost: str | None = None  # why the node ended the snapshot
         self._ended_session: WriteSession | None = None  # the session that ended when the transaction yielded
@@ -82,6 +104,12 @@ class SerializableTransaction(Transaction):
         self._net: list[Step] = []
         self._script_base: Base | None = None  # the state on which the whole script last gave its results
         self._waits_for_row = False
+        self._answered = -inf  # when the host last answered a statement, if local reads may follow
+        self._was_awaited = False  # by that answer
+        self._read_locally_at = -inf  # if the host has not been called since
+        self._own_locks: RowLocks | None = None
+        self._parents: dict[RowLock, None] = {}
+        self._checks_locks = self._awaits_all_locks = False  # in the present session
         self.new_rows = NewRows()
 
     @property
@@ -118,7 +146,7 @@ class SerializableTransaction(Transaction):
         why, is_same = self._snapshot_lost, base.lineage == self.activity.lineage
         try:
             if why is not None and not (is_same and self._script.holds_on(reader.connection)):
-                raise TransactionConflict(f"the transaction was rolled back: {why}; it can be retried as a whole")
+                raise rolled_back(why)
         except BaseException as error:
             self._lose(error)
             raise
@@ -201,9 +229,14 @@ class SerializableTransaction(Transaction):
             why = str(error).removeprefix("database is locked: ")
             raise LeaseTimeout(f"database is locked (NOWAIT): {why}") from error
 
-    @abstractmethod
     def _request_write_lock(self, timeout: float, **options: Any) -> WriteSession:
         """Return a new session. The ``options`` are those of the lease client's request."""
+        session = self.lease.request(self._yield_if_idle, timeout, **options)
+        self._checks_locks = session.meets_locks or self.policy.locks_rows
+        if self._checks_locks or self._own_locks is not None:
+            on_interruption(session.rollback)
+            self._begin_locking(session)
+        return session
 
     def _begin_unless_empty(self, select: Statement, deadline: float) -> WriteSession | None:
         """Begin a session, and return it if ``select`` returns rows there. Otherwise roll back and return None."""
@@ -275,14 +308,6 @@ class SerializableTransaction(Transaction):
             self._script_base = session.base
             return session
 
-    @abstractmethod
-    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
-        """Release the write lock, and wait until the statement that met a row lock should run again."""
-
-    @abstractmethod
-    def _repeat(self, session: WriteSession, commands: list[Command]) -> list[Result | StatementError]:
-        """Run commands speculatively, and return their outcomes. Raise RowLocked if one of them must wait."""
-
     def _revalidate(self, cause: Exception) -> None:
         """Run the script again on the newest state, after the error ``cause`` invalidated the write session.
 
@@ -313,6 +338,9 @@ class SerializableTransaction(Transaction):
         """The statement enters the script, unless SKIP LOCKED has found nothing. So it may later find rows."""
         statement = Statement(sql, parameters, *self.activity.time_and_seed(), counts=counts)
         self.activity.statement, self.inserted = sql, None
+        self._answered = self._read_locally_at = -inf
+        if writes:
+            self._local_reads.note_write(sql)
         try:
             result = self._run(statement, nowait=nowait)
         except StatementError as error:
@@ -328,6 +356,7 @@ class SerializableTransaction(Transaction):
             elif not self.session.in_transaction:
                 self._end()
             raise failure from error
+        self._answered, self._was_awaited = monotonic(), result.awaited
         if result.lastrowid is not None:
             self.inserted = Inserted(result.lastrowid)
         if writes:
@@ -337,15 +366,26 @@ class SerializableTransaction(Transaction):
             self._record_read(statement, result)
         return result
 
-    @abstractmethod
     def read_locally(self, sql: str, parameters: Parameters) -> Result | None:
         """Run a plain SELECT as :meth:`execute` would, but on a reader. Return None if the host must run it."""
+        if self.session is None or self.state is not Phase.HAS_WRITE_LOCK:
+            return None
+        # The host takes local reads for idleness, so they end before it would ask the transaction to yield.
+        unseen = min(self.lease.timeouts_for_host().pause / 2 if self._was_awaited else inf, UNSEEN_SECONDS)
+        if monotonic() >= self._answered + unseen:
+            return None
+        statement = Statement(sql, parameters, *self.activity.time_and_seed())
+        if (result := self._local_reads.read(statement, self.session.base)) is not None:
+            self.activity.statement, self._read_locally_at = sql, monotonic()
+            self._record_read(statement, result)
+        return result
 
     def _record_write(self, step: Step, outcome: Result | StatementError) -> None:
         self._script.add(step)
         if isinstance(outcome, Result):
             self.new_rows.wrote(step, outcome)
-        if isinstance(outcome, Result) or outcome.keeps:
+        # With row locks, the speculative connection has undone the whole of a failed statement, even with OR FAIL.
+        if isinstance(outcome, Result) or (outcome.keeps and not self.policy.locks_rows):
             self._net.append(step)
 
     def _record_read(self, statement: Statement, outcome: Result | StatementError) -> None:
@@ -384,6 +424,138 @@ class SerializableTransaction(Transaction):
             raise outcome
         return outcome
 
+    # ---- row locks
+
+    @property
+    def _locks(self) -> RowLocks:
+        if self._own_locks is None:
+            self._own_locks = RowLocks(self._node, self.activity, self.deadline)
+        return self._own_locks
+
+    def _release_locks(self) -> None:
+        """Release all locks. Later ones get another owner."""
+        self._locks.release()
+        self._own_locks = None
+
+    def _begin_locking(self, session: WriteSession) -> None:
+        if (lost := self._locks.lost) is not None and lost.reply is Reply.LOST:
+            self._release_locks()  # the revalidation compares all results, and takes the locks again
+        self.activity.note_thread()
+        self._locks.drop_unreported()
+        self._locks.begin_lease(session, is_new=self.policy.locks_rows and not self._locks)
+        is_exclusive = self.policy.exclusive and self._patient
+        self._awaits_all_locks = is_exclusive and bool(self._locks.contended and self._locks.missing([EVERYTHING]))
+
+    def leader_epoch(self) -> tuple[int, bytes | None]:
+        """Return the leader's term and the lineage, for a comparison with those of :meth:`given_ids`."""
+        return self._locks.confirm().term, self.activity.lineage
+
+    def _repeat(self, session: WriteSession, commands: list[Command]) -> list[Result | StatementError]:
+        """Run commands speculatively, and return their outcomes. Raise RowLocked if one of them must wait."""
+        if not self._checks_locks:
+            return session.repeat(commands)
+        if self._awaits_all_locks:
+            raise RowLocked([EVERYTHING], "another transaction")
+        return [self._run_with_locks(session, command) for command in commands]
+
+    def _run_with_locks(self, session: WriteSession, command: Command) -> Result | StatementError:
+        if not isinstance(command, Statement):
+            return session.repeat([command])[0]
+        run = LockingStatement(command, self._locks, frees=False)
+        while True:  # only SKIP LOCKED runs again, on the same state
+            run.run(partial(dry_run, session, self._locks.contended))
+            if run.lock(NEWEST):
+                references = run.access_set.references if run.access_set else ()
+                self._parents |= {RowLock(table, key, SHARED): None for *_, table, key in references if key}
+                return run.outcome
+
+    def _wait_for_row(self, session: WriteSession, blocked: RowLocked) -> None:
+        """Release the write lock, and wait until the statement that met a row lock should run again."""
+        if monotonic() >= self.deadline.for_rows():
+            raise still_locked(blocked.by)
+        keeps_rows = self.policy.locks_rows or self.activity.statement == "COMMIT"
+        with suppress(LeaseLost, HostLost):
+            session.yield_lock()
+            self._end_write_lock(session, self._pins(session, locked=keeps_rows), keeps_rows=keeps_rows)
+        session.rollback()
+        self._locks.end_lease()
+        self._locks.drop_unreported()
+        if not keeps_rows:
+            self._locks.reduce(0, blocked.locks)
+        if all(lock.mode == SHARED for lock in blocked.locks):
+            self._locks.acquire_parents(blocked.locks)
+            return
+        backs_off = self.policy.exclusive or not self.policy.locks_rows
+        self._locks.acquire(blocked.locks, Action.WAIT_WITH_BACKOFF if backs_off else Action.WAIT)
+
+    # ---- yielding
+
+    def _yield_if_idle(self) -> None:
+        self._answered = -inf  # the next statement shows the host that the transaction is busy
+        if monotonic() - self._read_locally_at >= min(self.lease.timeouts.pause, UNSEEN_SECONDS):
+            super()._yield_if_idle()
+
+    def _yield_lock(self, session: WriteSession, urgency: Urgency) -> None:
+        if urgency is Urgency.NOW or not (why := self._why_not_repeatable()):
+            pins = self._pins(session, locked=self.policy.locks_rows)
+            if pins.complete or urgency is Urgency.NOW:
+                self._end_write_lock(session, pins, keeps_rows=self.policy.locks_rows)
+                return
+            why = "the ids of its rows cannot be reserved"
+        self.activity.stays_because = why
+        if self.lease.yields_soon or self.policy.locks_rows:
+            self.lock()
+        else:
+            self.lease.follow(self.policy.staying(), self.lease.timeouts)
+
+    def _why_not_repeatable(self) -> str:
+        """Return the reason why the transaction cannot continue after other writers have passed, or ""."""
+        if self._depends_on_schema_change:
+            return "it has changed the schema"
+        if not self._script.repeatable:
+            return f"{TOO_LARGE}, or it has used a table or function of one connection"
+        return "it runs in a test case" if self._must_stay() else ""
+
+    def _pins(self, session: WriteSession, *, locked: bool) -> Pins:
+        # If the script itself was blocked, its ids were given on an older state, and may be in use by now.
+        return self.new_rows.pins(locked=locked) if session.base == self._script_base else Pins()
+
+    def _end_write_lock(self, session: WriteSession, pins: Pins, *, keeps_rows: bool) -> None:
+        """Report the row locks if the transaction ``keeps_rows``, reserve the ids, and release the write lock."""
+        self._ended_session = session
+        if self.lease.yields_soon:
+            self.lease.idle_longer()
+        try:
+            if keeps_rows:
+                with suppress(RowLocked):  # the revalidation waits for that row
+                    self._locks.flush()
+            writes = [each for table, highest in pins.highest().items() for each in reservation(table, highest)]
+            if writes and self._commit_instead(session, writes):
+                pins.rewrite()
+        finally:
+            session.rollback()
+
+    def _commit_instead(self, session: WriteSession, writes: Sequence[tuple[str, Parameters]]) -> bool:
+        """Undo the transaction's writes, and commit ``writes`` on the same base. Return whether that is certain."""
+        statements = [Statement(*each, *self.activity.time_and_seed()) for each in writes]
+        access = ANY_TABLE if self._own_locks is None else self._locks.access(releases=False)
+        base, deadline = session.base, monotonic() + self._timeout
+        while True:
+            try:
+                session.resume()
+                if session.base != base:
+                    return False  # Another transaction may have used the same ids.
+                if any(isinstance(outcome, StatementError) for outcome in session.repeat(statements)):
+                    return False
+                session.commit(statements, timeout=self._timeout, access=access)
+            except Moved:
+                if monotonic() >= deadline:
+                    return False
+            except (StatementError, CommitOutcomeUnknown):  # the application's own COMMIT was not sent
+                return False
+            else:
+                return True
+
     # ---- savepoints
 
     def _count_writes(self) -> int:
@@ -407,6 +579,8 @@ class SerializableTransaction(Transaction):
         node may also have lost the lease to another node. The transaction would then have read data that is never
         committed, or that is out of date.
         """
+        if self.state is Phase.YIELDED or (self._own_locks is not None and self._locks.are_granted):
+            return False  # After yielding, the session's base belongs to the reservation of ids, not to the script.
         if self.session is None:
             return True
         try:
@@ -426,9 +600,26 @@ class SerializableTransaction(Transaction):
                 self.seen = None
                 return
 
-    @abstractmethod
     def _send_commit(self, session: WriteSession, statements: list[Statement]) -> None:
-        """Commit the transaction's writes."""
+        if self.state is Phase.YIELDED:
+            raise LeaseLost("the transaction has yielded the write lock")
+        if self._own_locks is None:
+            session.commit(statements, timeout=self._timeout, fences=self._fences)
+            return
+        self._locks.acquire(self._parents)
+        try:
+            session.commit(statements, timeout=self._timeout, fences=self._fences, access=self._locks.access())
+        except Conflict:
+            self._release_locks()
+            raise
+        self._locks.committed()
+
+    def _leave(self, *, undo: bool) -> None:
+        try:
+            super()._leave(undo=undo)
+        finally:
+            if self._own_locks is not None:
+                self._own_locks.release()
 
     def _survives_interruption(self) -> bool:
         may_be_unchecked = self.reader is not None and self._snapshot_lost is not None

@@ -10,6 +10,7 @@ import reprlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 from ..common.clock import monotonic
@@ -101,6 +102,7 @@ class WatchedExecutor(Executor):
             logger.debug("with the parameters %s", _shortened.repr(watched.parameters))
 
 
+@dataclass
 class _Watched:
     """The timing of one statement.
 
@@ -108,12 +110,11 @@ class _Watched:
     true while rows remain to be fetched.
     """
 
-    def __init__(self, sql: str, parameters: Any) -> None:
-        self.sql = sql
-        self.parameters = parameters
-        self.seconds = 0.0
-        self.waits: defaultdict[str, float] = defaultdict(float)
-        self.goes_on = False
+    sql: str
+    parameters: Any
+    seconds: float = 0.0
+    waits: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
+    goes_on: bool = False
 
     @contextmanager
     def at_work(self) -> Iterator[None]:

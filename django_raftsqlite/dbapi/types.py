@@ -237,25 +237,14 @@ def _rows_converter(chosen: Sequence[tuple[int, Converter]]) -> RowsConverter:
     return convert
 
 
-def _parse_date(text: str) -> datetime.date | None:
-    try:
-        return datetime.date.fromisoformat(text)
-    except ValueError:
-        return None
+def _iso_converter(parse: Callable[[str], Any]) -> Converter:
+    def parse_or_none(text: str) -> Any:
+        try:
+            return parse(text)
+        except ValueError:
+            return None
 
-
-def _parse_time(text: str) -> datetime.time | None:
-    try:
-        return datetime.time.fromisoformat(text)
-    except ValueError:
-        return None
-
-
-def _parse_datetime(text: str) -> datetime.datetime | None:
-    try:
-        return datetime.datetime.fromisoformat(text)
-    except ValueError:
-        return None
+    return text_converter(parse_or_none)
 
 
 def _parse_bool(value: SQLiteValue) -> bool:
@@ -266,7 +255,7 @@ register_adapter(decimal.Decimal, str)
 register_adapter(datetime.date, datetime.date.isoformat)
 register_adapter(datetime.datetime, lambda value: value.isoformat(" "))
 register_converter("bool", _parse_bool)
-register_converter("date", text_converter(_parse_date))
-register_converter("time", text_converter(_parse_time))
-register_converter("datetime", text_converter(_parse_datetime))
-register_converter("timestamp", text_converter(_parse_datetime))
+register_converter("date", _iso_converter(datetime.date.fromisoformat))
+register_converter("time", _iso_converter(datetime.time.fromisoformat))
+register_converter("datetime", _iso_converter(datetime.datetime.fromisoformat))
+register_converter("timestamp", _iso_converter(datetime.datetime.fromisoformat))

@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from ..dbapi.connection import Connection
-from ..dbapi.cooperative import CooperativeTransaction
+from ..dbapi.serializable import SerializableTransaction
 from ..dbapi.transaction import Transaction
 from ..exceptions import TransactionConflict
 from ..sqlite.entry import NewIds
@@ -63,7 +63,7 @@ class RetriedIds:
         with closing(Connection(used.node, timeout=used.timeout, patient=False)) as connection:
             connection.execute("BEGIN IMMEDIATE")
             connection.execute("SELECT 1")  # The leader stores its counters before it grants the write lease.
-            assert isinstance(connection.transaction, CooperativeTransaction)
+            assert isinstance(connection.transaction, SerializableTransaction)
             epoch = connection.transaction.leader_epoch() if set(given.values()) - {True, False} else None
             for ids, state in given.items():
                 reserved = state in {True, epoch}

@@ -18,8 +18,8 @@ import apsw
 import pytest
 
 from django_raftsqlite import __version__
-from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.reading import Readers
+from django_raftsqlite.dbapi.serializable import SerializableTransaction
 from django_raftsqlite.dbapi.waiting.deadline import Deadline, Limits
 from django_raftsqlite.exceptions import (
     CommitOutcomeUnknown,
@@ -284,7 +284,7 @@ def test_what_saw_a_write_that_is_being_committed_does_not_end_before_it(trio: C
     committer = threading.Thread(target=lambda: first.commit([sent], timeout=20))
     committer.start()
     readers = Readers(node.readers)
-    second = CooperativeTransaction(node, readers, deadline(20))
+    second = SerializableTransaction(node, readers, deadline(20))
     seen: list[object] = []
 
     def commit() -> None:
@@ -318,7 +318,7 @@ def test_what_read_under_a_lease_that_is_gone_does_not_end_as_if_it_had_held_it(
     write(writer, "INSERT INTO t VALUES (2, 0)")
     write(node, "INSERT INTO t VALUES (1, 0)")
     readers = Readers(node.readers)
-    locked = CooperativeTransaction(node, readers, deadline(20))
+    locked = SerializableTransaction(node, readers, deadline(20))
     locked.write({}, reason="locked")
     assert locked.execute("SELECT x FROM t WHERE id = 1", None, writes=False).rows == [(0,)]
     held, go_on = threading.Event(), threading.Event()
@@ -389,7 +389,7 @@ def test_what_lies_on_top_of_a_transaction_that_failed_is_gone_with_it(trio: Clu
 
 def increment_locked(node: ProcessNode, readers: Readers, table: str, timeout: float) -> None:
     """Read ``x`` of row 1 under the lease, and write one more."""
-    locked = CooperativeTransaction(node, readers, deadline(timeout))
+    locked = SerializableTransaction(node, readers, deadline(timeout))
     locked.write({}, reason="locked")
     ((x,),) = locked.execute(f"SELECT x FROM {table} WHERE id = 1", None, writes=False).rows
     locked.execute(f"UPDATE {table} SET x = ? WHERE id = 1", (x + 1,), writes=True)

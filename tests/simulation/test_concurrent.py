@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from django_raftsqlite.dbapi.cooperative import CooperativeTransaction
 from django_raftsqlite.dbapi.script import Script
+from django_raftsqlite.dbapi.serializable import SerializableTransaction
 from django_raftsqlite.exceptions import TransactionConflict
 from django_raftsqlite.node.api import Ended
 from django_raftsqlite.sqlite.dry_run.speculative import SpeculativeConnection
@@ -57,7 +57,7 @@ def test_transactions_wait_side_by_side_on_all_machines_and_keep_their_ids():
 
 
 def test_without_the_reservation_they_conflict():
-    with mock.patch.object(CooperativeTransaction, "_commit_instead", lambda *_: True):
+    with mock.patch.object(SerializableTransaction, "_commit_instead", lambda *_: True):
         visits, _, _ = checkouts_everywhere()
     assert any(isinstance(visit.result, TransactionConflict) for visit in visits)
 

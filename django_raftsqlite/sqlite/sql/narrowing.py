@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 
 import apsw
@@ -9,6 +10,8 @@ import apsw
 from ..entry import Row
 from ..text import DML, located_tokens, quoted, target_table
 from .selects import SLICE
+
+_ONE_COLUMN = re.compile(r"\( (\S+ \. )?\S+ \) (AS \S+ )?FROM\b")
 
 
 def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
@@ -24,7 +27,7 @@ def among(alias: str, columns: Sequence[str], keys: Collection[Row]) -> str:
 def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> tuple[str, bool]:
     """Restrict an UPDATE or DELETE to some rows. Also return whether it *picks* rows, by a LIMIT, min() or max().
 
-    A slice of ``IN (SELECT ...)`` is left out, since a row that was picked stays so although new rows precede it.
+    That part of ``IN (SELECT ...)`` is left out, since a row that was picked stays so although new rows precede it.
     """
     starts, tokens = zip(*(each for each in located_tokens(sql) if each[1].text != ";"), strict=True)
     words = [token.text.upper() for token in tokens]
@@ -52,6 +55,8 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
             is_list = words[opener] == "IN" or (words[opener] == "=" and quoted(tokens[opener - 1].name) in columns)
             if is_list and not is_negated and (sliced := SLICE.match(sql, starts[place])):
                 edits += [(starts[opener], starts[opener + 1], " IN "), (*sliced.span(), "")]
+            elif is_list and not is_negated and place == opener + 3 and _is_whole_extreme(words, place):
+                edits += [(starts[opener], starts[opener + 1], " IN "), (starts[place], starts[place + 1], "")]
     only = among(alias, columns, keys)
     edits += (
         [(end, end, f"\nWHERE {only} ")] if where is None else [(where, where, f" {only} AND ("), (end, end, "\n) ")]
@@ -59,3 +64,9 @@ def narrowed_write(sql: str, columns: Sequence[str], keys: Collection[Row]) -> t
     for start, stop, text in sorted(edits, reverse=True):
         sql = sql[:start] + text + sql[stop:]
     return sql, picks
+
+
+def _is_whole_extreme(words: Sequence[str], place: int) -> bool:
+    """Return whether the min() or max() at ``place`` is one column's over all rows, and all that is selected."""
+    call = " ".join(words[place + 1 : place + 9])
+    return "GROUP" not in words and "HAVING" not in words and _ONE_COLUMN.match(call) is not None

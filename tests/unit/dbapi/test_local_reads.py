@@ -5,7 +5,6 @@ from math import inf
 
 import pytest
 
-from django_raftsqlite.dbapi import cooperative
 from django_raftsqlite.dbapi.waiting import local_reads
 from django_raftsqlite.exceptions import OperationalError, TransactionConflict
 from django_raftsqlite.node.apply.session import LocalSession
@@ -32,7 +31,7 @@ serializable = pytest.mark.parametrize("connection", [False], indirect=True)
 @pytest.fixture(autouse=True)
 def under_lease(monkeypatch):
     """Return the statements that the host runs. No time limit sends a SELECT there."""
-    monkeypatch.setattr(cooperative, "UNSEEN_SECONDS", inf)
+    monkeypatch.setattr("django_raftsqlite.dbapi.serializable.UNSEEN_SECONDS", inf)
     monkeypatch.setattr(local_reads, "LIMIT_SECONDS", inf)
     local_reads._select.cache_clear()
     ran, repeat = [], LocalSession.repeat

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from django_raftsqlite.dbapi.locking.statements import LockingStatement
 from django_raftsqlite.exceptions import IntegrityError
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 
@@ -42,6 +43,8 @@ def after_a_wait(site, sql, *, held=SECOND, meanwhile=(ARRIVES,), then=(LOCKS_TH
         ("WITH seven (value) AS (VALUES (7)) UPDATE item SET n = (SELECT value FROM seven)", [1, 2, 3]),
         ("UPDATE item SET n = 7 WHERE id IN (SELECT id FROM item ORDER BY id DESC LIMIT 2)", [2, 3]),
         ("UPDATE item SET n = 7 WHERE id = (SELECT id FROM item ORDER BY id DESC LIMIT 1 OFFSET 1)", [2]),
+        ("UPDATE item SET n = 7 WHERE id = (SELECT max(id) FROM item WHERE id <> 3)", [2]),
+        ('UPDATE item SET n = 7 WHERE id IN (SELECT MAX(U0."id") AS "last" FROM item U0 WHERE id <> 3)', [2]),
         ("UPDATE item SET n = 7 WHERE NOT (id IN (SELECT id FROM item ORDER BY id DESC LIMIT 1))", [1, 2]),
         ("UPDATE item SET n = iif(name = 'late', abs(-1 << 63), 7)", [1, 2, 3]),
     ],
@@ -179,3 +182,19 @@ def test_a_commit_fails_if_one_parent_is_deleted_while_it_waits_for_another(site
     site.rows("DELETE FROM item WHERE id = 2")
     holder.commit()
     assert isinstance(commit.exception(), IntegrityError)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT n FROM item WHERE id = ?",
+        "UPDATE line SET item = 2 WHERE item = ?",
+        "INSERT INTO line (item) VALUES (?) RETURNING id",
+    ],
+)
+def test_a_statement_that_waits_for_nothing_runs_once(site, monkeypatch, sql):
+    connection, runs, run = site.begin(FIRST), [], LockingStatement.run
+    site.begin("INSERT INTO line (item) VALUES (3)")
+    monkeypatch.setattr(LockingStatement, "run", lambda *arguments: runs.append(run(*arguments)))
+    connection.execute(sql, (1,)).fetchall()
+    assert len(runs) == 1
