@@ -19,6 +19,7 @@ from django_raftsqlite.raft.storage import log as raft_log
 from django_raftsqlite.raft.storage.log import RaftLog
 
 from . import scenario as scenarios
+from .checks import Checks
 from .disk import VFS_NAME, Calls, Disk, DiskVFS
 from .loop import LoopThread
 from .primitives import Threads
@@ -292,6 +293,20 @@ def test_what_a_task_raises_ends_the_run(world: World) -> None:
     world.spawn(process, act, "task")
     with pytest.raises(Violation):
         world.run(world.now + 1)
+
+
+@pytest.mark.parametrize("check", ["applied", "committed"])
+def test_a_violation_fails_the_run_although_the_product_catches_it(check: str, monkeypatch) -> None:
+    real, raised = getattr(Checks, check), []
+
+    def once(*arguments: Any) -> None:
+        if not raised:
+            raised.append(check)
+            raise Violation("planted")
+        real(*arguments)
+
+    monkeypatch.setattr(Checks, check, once)
+    assert run(scenarios.make(1)).violation == "Violation: planted"
 
 
 def test_the_log_of_a_killed_process_is_synced_before_it_counts(

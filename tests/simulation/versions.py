@@ -78,22 +78,8 @@ class Versions:
             (TransactionRunner, "run", running),
             (TransactionRunner, "_run_in_savepoint", planted),
             (Confirmation, "on_difference", counted),
-            (Confirmation, "_confirm", self._fatal(watched)),
-            (simulation.checks, "applied", self._fatal(simulation.checks.applied)),
-            (simulation.checks, "installed", self._fatal(simulation.checks.installed)),
+            (Confirmation, "_confirm", watched),
         ]
-
-    def _fatal(self, check: Any) -> Any:
-        """Make a check end the run. The applier would take its error for a fault, which a copy then covers up."""
-
-        def checked(*arguments: Any) -> None:
-            try:
-                check(*arguments)
-            except Violation as violation:
-                self._simulation.world.failure = violation
-                raise
-
-        return checked
 
     def _version_of(self, runner: Any, state: Any) -> str:
         """Return the version that runs a transaction. A replay of the archive has each entry's reference."""

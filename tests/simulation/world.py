@@ -8,7 +8,7 @@ import itertools
 import random
 import traceback
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ClassVar
 
 import greenlet
 
@@ -22,7 +22,16 @@ class Died(greenlet.GreenletExit):
 
 
 class Violation(AssertionError):
-    """A broken invariant that the simulation has found."""
+    """A broken invariant that the simulation has found.
+
+    It ends the run even if the product catches it. The applier, for one, would take it for a fault of the node, which
+    a copy of the database then covers up.
+    """
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        if (world := World.running) is not None:
+            world.fail(self)
 
 
 class Process:
@@ -125,6 +134,9 @@ class World:
     the same. Every draw from ``random`` affects the rest of the run.
     """
 
+    running: ClassVar[World | None] = None
+    """The world that is processing events."""
+
     def __init__(self, seed: int | str, *, keep_trace: bool = False) -> None:
         self.seed = seed
         self.random = random.Random(f"world {seed}")
@@ -167,8 +179,12 @@ class World:
         """Fail a task that polls the clock without waiting, because virtual time would never pass for it."""
         self._clock_readings += 1
         if self._clock_readings == MOST_CLOCK_READINGS:
-            self.failure = Violation("a thread is in a busy loop:\n" + "".join(traceback.format_stack(limit=12)))
-            raise self.failure
+            raise Violation("a thread is in a busy loop:\n" + "".join(traceback.format_stack(limit=12)))
+
+    def fail(self, error: Exception) -> None:
+        """End the run after the current event, unless the error comes from a process that is dying."""
+        if self.failure is None and (self.process is None or self.process.alive):
+            self.failure = error
 
     # Events
 
@@ -201,9 +217,13 @@ class World:
             self._clock_readings = 0
             if self.events > MOST_EVENTS:
                 raise Violation(f"more than {MOST_EVENTS} events: something turns in circles")
-            event()
-            if self.failure is not None:
-                raise self.failure
+            outer, World.running = World.running, self
+            try:
+                event()
+            finally:
+                World.running = outer
+                if self.failure is not None:  # rather than an error that it has caused
+                    raise self.failure
         if done is not None and done():
             return True
         self.now = max(self.now, until)
@@ -258,8 +278,7 @@ class World:
         try:
             task.greenlet.switch(woken)
         except Exception as error:
-            if process.alive and self.failure is None:
-                self.failure = error
+            self.fail(error)
         finally:
             self.task = None
         if process.after is not None and process.alive:
