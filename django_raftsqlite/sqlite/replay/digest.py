@@ -30,7 +30,7 @@ that fits in memory is always within the limit, even if the file stores text in 
 """
 
 _MAX_BY_ROW_BYTES = 1024 * 1024  # a larger changeset gets no hash that ignores row order
-_MAX_KEY_COLUMNS = 100  # versions of SQLite differ in how many hundreds they can record
+_MAX_KEY_COLUMNS = 127  # versions of SQLite differ in how many hundreds they can record
 
 _FIRST_CHECK_STEPS = 128  # steps of SQLite's virtual machine: about ten rows
 
@@ -91,8 +91,8 @@ class Recorder:
         """Whether all changes since :meth:`start` are recorded."""
         return self._session is not None and self._session.enabled
 
-    def feed(self, digest: hashlib.blake2b, *, keyed: bool = False) -> bool:
-        """Add the recorded changeset to the hash ``digest``. If ``keyed``, add it :func:`by_key`.
+    def feed(self, digest: hashlib.blake2b, *, keyed: bool = False, one_write: bool = False) -> bool:
+        """Add the recorded changeset to the hash ``digest``. If ``keyed``, add it :func:`by_key` with ``one_write``.
 
         Return whether a row may have the largest possible rowid, after which SQLite would pick rowids at random.
         Raises apsw.SQLError if SQLite cannot produce the changeset. That depends only on the schema, and happens for
@@ -104,7 +104,7 @@ class Recorder:
             return False
         if session.changeset_size < (_MAX_BY_ROW_BYTES if keyed else _STREAM_ABOVE):
             changes = session.changeset()
-            digest.update(by_key(changes) if keyed else changes)
+            digest.update(by_key(changes, one_write) if keyed else changes)
             return LARGEST_BYTES in changes
 
         def update(piece: memoryview[int]) -> None:
@@ -216,14 +216,17 @@ class Recorder:
             self._connection.set_progress_handler(None, id=Recorder)
 
 
-def by_key(changeset: bytes) -> bytes:
+def by_key(changeset: bytes, one_write: bool = False) -> bytes:
     """Return what became of each primary key in a changeset, in a form that does not depend on the listing.
 
     If a key changes to an equal one, as from 'a' to 'A', SQLite 3.55 lists a DELETE and an INSERT. Earlier versions
     list an UPDATE of the key instead of the DELETE, and may list a row twice. A large changeset, or one with
     invalid text, is returned as it is. Raises apsw.SQLError if some version might be unable to list the changes.
+
+    ``one_write`` says that only one row was written, once. If that makes one change, all versions list it alike.
     """
-    if len(changeset) >= _STREAM_ABOVE:
+    is_single = one_write and len([*apsw.Changeset.iter(changeset)]) == 1
+    if len(changeset) >= _STREAM_ABOVE or (is_single and changeset[1] <= _MAX_KEY_COLUMNS):  # the number of columns
         return changeset
     packed, rows, table, respelled = _packer().pack, dict[bytes, Any](), None, []
     changes: Any = apsw.Changeset.iter(changeset)
@@ -244,7 +247,7 @@ def by_key(changeset: bytes) -> bytes:
         return changeset
     for key, old, inserted in respelled:
         rows[key] = _filled(old, rows.get(inserted, (None, old))[1] or old), None
-    return _packed(sorted(rows.items())) if rows else b""
+    return bytes(packed(sorted(rows.items()))) if rows else b""
 
 
 def _filled(values: Sequence[Any], others: Sequence[Any]) -> list[Any]:

@@ -315,10 +315,10 @@ class TransactionRunner:
         try:
             decision = run()
             if decision.changed:
-                decision.changes = self._changes(keyed=self._keyed)
+                decision.changes = self._changes(keyed=self._keyed, compared=seen is not None)
                 if seen is not None:
                     keyed = seen.way is ChangeFormat.BY_KEY  # the dry run may precede the switch of the protocol
-                    changes = decision.changes if keyed == self._keyed else self._changes(keyed=keyed)
+                    changes = decision.changes if keyed == self._keyed else self._changes(keyed=keyed, compared=True)
                     replayed = self._recorder.by_row() if seen.way is ChangeFormat.BY_ROW else changes[:SEEN_BYTES]
                     if replayed != seen.digest:
                         self._undo()
@@ -345,7 +345,8 @@ class TransactionRunner:
                 return None
             if LARGEST_BYTES in changes:
                 self._rowids.forget()
-            decision.changes = hashlib.blake2b(by_key(changes) if self._keyed else changes, digest_size=32).digest()
+            changes = by_key(changes) if self._keyed and target.is_watched else changes  # else it is one write
+            decision.changes = hashlib.blake2b(changes, digest_size=32).digest()
         return decision
 
     def _bounded(self, run: Callable[[], Decision]) -> Decision:
@@ -382,10 +383,12 @@ class TransactionRunner:
         self._rowids.forget()
         return self._connection.counters.written().to_bytes(8, "big")
 
-    def _changes(self, *, keyed: bool) -> bytes:
+    def _changes(self, *, keyed: bool, compared: bool = False) -> bytes:
+        """Return the hash of the recording. A dry run, with which it may be ``compared``, has no count of writes."""
         digest = hashlib.blake2b(digest_size=32)
+        one_write = not compared and self._connection.counters.written() == 1
         try:
-            if self._recorder.feed(digest, keyed=keyed):
+            if self._recorder.feed(digest, keyed=keyed, one_write=one_write):
                 self._rowids.forget()
         except apsw.SQLError:
             return self._count()

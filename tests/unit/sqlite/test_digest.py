@@ -116,7 +116,13 @@ def listed(sql: str) -> bytes:
 
 @pytest.mark.parametrize("sql", LISTED_BY_3_54)
 def test_a_change_of_a_keys_case_is_hashed_alike_by_all_versions(sql: str) -> None:
-    assert by_key(listed(sql)) == by_key(bytes.fromhex(LISTED_BY_3_54[sql]))
+    one_write = ";" not in sql
+    assert by_key(listed(sql), one_write) == by_key(bytes.fromhex(LISTED_BY_3_54[sql]), one_write)
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO other VALUES (1)", "UPDATE k SET v = 2", "DELETE FROM k"])
+def test_a_single_change_is_hashed_without_being_decoded(sql: str) -> None:
+    assert by_key(listed(sql), one_write=True) == listed(sql) != by_key(listed(sql))
 
 
 def test_the_order_in_which_rows_are_listed_does_not_count() -> None:
