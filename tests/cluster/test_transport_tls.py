@@ -66,8 +66,13 @@ def test_members_with_certificates_talk(cluster: Certificates) -> None:
     asyncio.run(main())
 
 
-def test_files_that_an_editor_saved_with_a_mark_are_the_same(cluster: Certificates, tmp_path: Path) -> None:
-    """With the byte-order mark of UTF-8, or in UTF-16, as Windows saves text."""
+@pytest.mark.parametrize("lacks_memfd", [False, True])
+def test_files_that_an_editor_saved_with_a_mark_are_the_same(
+    cluster: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lacks_memfd: bool
+) -> None:
+    """With the byte-order mark of UTF-8, or in UTF-16, as Windows saves text. conda-forge's Python lacks memfd."""
+    if lacks_memfd:
+        monkeypatch.delattr("os.memfd_create", raising=False)
     marked = []
     for number, encoding in enumerate(("utf-8-sig", "utf-16")):
         config = cluster.configs[number]

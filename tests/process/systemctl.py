@@ -16,6 +16,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -45,7 +46,7 @@ LIBRARIES = [
 def variables_in(text: str) -> dict[str, str]:
     """Parse an EnvironmentFile with systemd's own code."""
     systemd, found = ctypes.CDLL(str(LIBRARIES[0])), ctypes.POINTER(ctypes.c_char_p)()
-    with os.fdopen(os.memfd_create("variables"), "wb", buffering=0) as file:
+    with tempfile.TemporaryFile(buffering=0) as file:
         file.write(text.encode())
         assert systemd.load_env_file(None, f"/proc/self/fd/{file.fileno()}".encode(), ctypes.byref(found)) == 0
     lines = itertools.takewhile(bool, (found[number] for number in itertools.count())) if found else ()

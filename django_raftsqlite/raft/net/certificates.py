@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import ssl
+import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -26,6 +27,7 @@ A certificate that was not valid yet may have become valid meanwhile.
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 _FLIGHTS = 4
+_IN_MEMORY = "/dev/shm"  # noqa: S108 - the file there has no name
 
 
 class Certificates:
@@ -160,11 +162,12 @@ def _pem(path: Path) -> Iterator[Path]:
     copy's path is valid only inside the ``with`` block.
     """
     data = path.read_bytes()
-    if data[:1] < b"\x80" or not hasattr(os, "memfd_create"):
+    memfd = getattr(os, "memfd_create", None)  # a Python that was built for an old C library lacks it
+    if data[:1] < b"\x80" or not (memfd or os.access(_IN_MEMORY, os.W_OK)):
         yield path
         return
     # OpenSSL loads certificates and keys only by path. A file in memory keeps the copy of the key off the disk.
-    with os.fdopen(os.memfd_create("pem"), "wb") as plain:
+    with os.fdopen(memfd("pem"), "wb") if memfd else tempfile.TemporaryFile(dir=_IN_MEMORY) as plain:
         plain.write(files.text_of(data).encode())
         plain.flush()
         yield Path(f"/proc/self/fd/{plain.fileno()}")
