@@ -131,9 +131,13 @@ def roll(acknowledged: dict[Machine, list[str]], install: list[str | Path], vers
     return worker.finish_job()
 
 
-@pytest.mark.parametrize(("setup", "registrar"), [("postgresql", None), soak("sqlite", REGISTRAR)])
+# In CI, test_older_releases.py has the way back.
+@pytest.mark.parametrize(
+    ("setup", "registrar", "goes_back"),
+    [("postgresql", None, False), soak("postgresql", None, True), soak("sqlite", REGISTRAR, True)],
+)
 def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_acknowledged_write_once(
-    setup: str, registrar: str | None, new_machines: NewMachines, upgrade: list[str | Path]
+    setup: str, registrar: str | None, goes_back: bool, new_machines: NewMachines, upgrade: list[str | Path]
 ) -> None:
     machines = low, middle, high = new_machines(PREVIOUS, [registrar] * 3)
     for machine in machines:
@@ -152,12 +156,14 @@ def test_a_project_is_upgraded_and_taken_back_node_by_node_and_keeps_every_ackno
 
     with customers(machines) as acknowledged:
         see_writes(acknowledged, machines)
-        # The way back is open until the last machine is upgraded, which switches the protocol.
-        saved = roll(acknowledged, upgrade, __version__, count=2)
-        low.run("raft", "backup", "newer.sqlite3")
-        saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1], count=2)
-        check_indexes()
-        low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
+        saved = 0
+        if goes_back:
+            # The way back is open until the last machine is upgraded, which switches the protocol.
+            saved += roll(acknowledged, upgrade, __version__, count=2)
+            low.run("raft", "backup", "newer.sqlite3")
+            saved += roll(acknowledged, [PREVIOUS], PREVIOUS.name.split("-")[1], count=2)
+            check_indexes()
+            low.run("raft", "restore", "newer.sqlite3", "--into", "read.sqlite3")
 
         saved += roll(acknowledged, upgrade, __version__, count=3)
         assert all(code_in(machine.packages) == code_in(ROOT) for machine in machines)

@@ -13,12 +13,10 @@ from typing import Any
 import pytest
 
 from tests.cluster import conftest
-from tests.support.marks import soak
 
 from .protections import PROTECTIONS, Protection
 from .test_seeds import ROOT, simulate
 
-LONGEST = ("a_leader_that_is_stuck_gives_way", "after_a_power_failure_an_acknowledged_write_is_not_aborted")
 DIRECTED = [(protection, name) for protection in PROTECTIONS for name in protection.directed]
 # Imported before any test runs: CPython 3.11 may refuse to compile a module in a thread that has switched greenlets.
 MODULES = {path: importlib.import_module(f"tests.{path}") for path in (name.split("::")[0] for _, name in DIRECTED)}
@@ -53,11 +51,8 @@ def run(name: str, known: dict[str, Any]) -> None:
         Fixtures(module, known, stack).call(getattr(module, function))
 
 
-@pytest.mark.parametrize(
-    ("protection", "name"),
-    [soak(*each) if each[1].endswith(LONGEST) else each for each in DIRECTED],
-    ids=[name.split("::")[1] for _, name in DIRECTED],
-)
+@pytest.mark.soak
+@pytest.mark.parametrize(("protection", "name"), DIRECTED, ids=[name.split("::")[1] for _, name in DIRECTED])
 def test_a_directed_test_fails_without_its_protection(
     protection: Protection,
     name: str,
