@@ -24,7 +24,7 @@ jobs:
         with:
           # The last one becomes python3. Django 6 needs 3.12, and tests/versions runs on the newest Python.
           python-version: |
-            3.14
+            3.15
             3.12
             3.11
       # Without root, the script installs no servers, and the tests with namespaces and small disks are skipped.

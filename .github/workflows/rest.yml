@@ -26,8 +26,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          # The last one becomes python3. Django 6 needs 3.12, and tests/versions runs on the newest Python.
+          # The last one becomes python3. Django 6 needs 3.12, and tests/versions runs on the two newest Pythons.
           python-version: |
+            3.15
             3.14
             3.12
             3.11

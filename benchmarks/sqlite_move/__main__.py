@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -20,7 +19,7 @@ from pathlib import Path
 
 from tests.process.cluster import ROOT, TESTPROJECT, Cluster, wait_until
 from tests.support import setups
-from tests.versions.pairs import OLDEST
+from tests.versions.pairs import install_oldest_apsw
 
 USUAL = "one version"
 CASES = {USUAL: (False, False), "a follower differs": (True, False), "the leader differs": (True, True)}
@@ -36,8 +35,7 @@ def main() -> None:
     rates: defaultdict[tuple[int, str], list[float]] = defaultdict(list)
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-sqlite-move-")))
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder / "old"]
-        subprocess.run([*pip, f"apsw=={OLDEST.apsw}"], check=True)
+        install_oldest_apsw(folder / "old")
         setup = setups.BACK_TO_BARE | setups.RECOMMENDED["postgresql"]
         cluster = Cluster(folder, module="benchmarks.crowds.worker", **setup)
         stack.callback(cluster.destroy)

@@ -67,7 +67,7 @@ def find_interpreter(wanted: str | None, django: str) -> Interpreter:
         versions = [tuple(map(int, wanted.split(".")))[:2]]
     else:
         major, least = default_python(django)
-        versions = [(major, minor) for minor in range(least, 15)]
+        versions = [(major, minor) for minor in range(least, 16)]
     for version in versions:
         name = ".".join(map(str, version))
         candidates: list[str | Path | None] = [sys.executable, shutil.which(f"python{name}"), shutil.which("python3")]

@@ -81,8 +81,8 @@ def until_accepted(what: str, attempt: Callable[[], T], *refusals: str, timeout:
 class Worker:
     """A handle on one process that runs ``tests.process.worker`` or a similar ``module``. A handle is never reused.
 
-    ``TEST_LAUNCHER`` in ``environment`` is an optional command that must exec the worker. A thread in the test
-    process reads the replies. Any thread may call the methods.
+    ``TEST_LAUNCHER`` in ``environment`` is an optional command that must exec the worker, and ``TEST_PYTHON``
+    another interpreter. A thread in the test process reads the replies. Any thread may call the methods.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class Worker:
         launcher = shlex.split(environment.get("TEST_LAUNCHER", ""))
         with log.open("ab") as output:
             self._process = subprocess.Popen(
-                [*launcher, sys.executable, "-X", "faulthandler", "-m", module],
+                [*launcher, environment.get("TEST_PYTHON", sys.executable), "-X", "faulthandler", "-m", module],
                 cwd=ROOT,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

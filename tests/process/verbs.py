@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sysconfig
 import threading
 import time
 from collections.abc import Callable
@@ -43,6 +44,11 @@ def open_node() -> None:
 def status() -> dict[str, Any]:
     """Return the status that the node reports."""
     return registry.open_node(configure("default", connection.settings_dict).node).status()
+
+
+def versions() -> dict[str, str]:
+    """Return this process's versions of Python and SQLite."""
+    return {"python": sysconfig.get_python_version(), "sqlite": connection.Database.sqlite_version}
 
 
 def migrate() -> None:
@@ -284,6 +290,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     verb.__name__: verb
     for verb in (
         status,
+        versions,
         migrate,
         back_up,
         raft,

@@ -78,7 +78,7 @@ def _request(given: dict[str, Any]) -> dict[str, Any] | None:
     words, folder = words[len(flags) :], Path(given["cwd"] or ".").resolve()
     path = [folder if words[0] in {"-m", "-c"} else (folder / words[0]).parent]
     path += [folder / each for each in environment.get("PYTHONPATH", "").split(":") if each]
-    shadowing = ("django", "django_raftsqlite", "sitecustomize.py")
+    shadowing = ("apsw", "django", "django_raftsqlite", "sitecustomize.py")
     if any(each.is_file() or (each / name).exists() for each in set(path) - {ROOT} for name in shadowing):
         return None
     places = {"folder": str(folder), "path": list(map(str, path)), "new_session": given["start_new_session"]}

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import random
+import sysconfig
 import tomllib
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -14,8 +17,11 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from tests.django_suite.environment import ROOT, SERIES, NoInterpreter, locked
+from tests.process.chaos import Chaos
+from tests.process.cluster import Cluster, wait_until
+from tests.support.marks import soak
 
-from .pairs import NEWEST, OLDEST, Pair, admitted, newest_python, run_tests
+from .pairs import NEWEST, OLDEST, Pair, admitted, declared_pythons, environment_of, run_tests
 
 # What depends on their behaviour most, for its time.
 DJANGO = ("tests/unit/django",)
@@ -95,5 +101,52 @@ def test_our_tests_pass_at_both_ends_of_what_is_admitted(pair: Pair, tests: Sequ
 
 
 @pytest.mark.timeout(600)
-def test_our_tests_pass_on_the_newest_python_that_is_declared(tmp_path: Path) -> None:
-    _passes(replace(NEWEST, python=newest_python()), INTERPRETER + TRANSLATIONS, tmp_path / "output")
+@pytest.mark.parametrize("python", [declared_pythons()[-1], soak(declared_pythons()[-2])])
+def test_our_tests_pass_on_the_newest_pythons_that_are_declared(python: str, tmp_path: Path) -> None:
+    _passes(replace(NEWEST, python=python), INTERPRETER + TRANSLATIONS, tmp_path / "output")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.may_skip
+def test_a_cluster_moves_to_the_newest_python_one_machine_at_a_time_under_writes(tmp_path: Path) -> None:
+    """It stands in this file so that two processes never install into one environment."""
+    old, new = sysconfig.get_python_version(), declared_pythons()[-1]
+    if old == new:
+        pytest.skip(f"the tests run on Python {new}")
+    try:
+        python = environment_of(replace(NEWEST, python=new)).python
+    except NoInterpreter as missing:
+        pytest.skip(str(missing))
+    with ExitStack() as stack:
+        cluster = Cluster(tmp_path)
+        stack.callback(lambda: print(cluster.tails()))
+        stack.callback(cluster.destroy)
+        cluster.start()
+        cluster[0].call("open_accounts", number=2)
+        chaos = Chaos(cluster, random.Random(0), {"insert": (1, 1, 1), "bump": (1, 1, 1)})
+        chaos.rest = 0.05
+        chaos.start()
+        for node in cluster:
+            assert node.call("versions")["python"] == old
+            node.call("stop_load")
+            assert node.stop() == 0
+            node.environment = {"TEST_PYTHON": str(python)}
+            node.start()
+            assert node.call("versions")["python"] == new
+            node.call("raft", words=["status", "--wait", "30"])
+            chaos.load(node)
+            before = chaos.record().yes["insert"]
+
+            def writers(before: set[str] = before) -> set[str]:
+                return {text.partition("p")[0] for text in chaos.record().yes["insert"] - before}
+
+            wait_until("each machine has acknowledged another write", lambda: len(writers()) == 3, every=0.2)
+        chaos.stop()
+        cluster.converge()
+        record = chaos.record()
+        assert (record.wrong, record.no, record.unknown) == ([], {}, [])
+        for node in cluster:
+            record.check_rows("insert", node.call("texts"))
+            for name in "ab":
+                record.check_counter(f"bump {name}", node.call("balances")[f"counter {name}"])
+        cluster[0].call("raft", words=["verify"])
