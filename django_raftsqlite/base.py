@@ -33,7 +33,7 @@ from .creation import DatabaseCreation
 from .dbapi.types import text_converter
 from .errors import ErrorWrapper, HostLost, Unavailable
 from .features import DatabaseFeatures
-from .gateway.connections import begun_by_test_case
+from .gateway.connections import begun_by_test_case, order_hooks
 from .introspection import DatabaseIntrospection
 from .node.api import NodeConfig
 from .node.registry import open_node
@@ -256,6 +256,10 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             # Interrupted. atomic() rolls back after a DatabaseError only, and the next commit would run these hooks.
             self.run_on_commit = []
             raise
+
+    def run_and_clear_commit_hooks(self) -> None:
+        order_hooks(self)
+        super().run_and_clear_commit_hooks()
 
     @async_unsafe
     def close(self) -> None:

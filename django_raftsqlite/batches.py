@@ -25,7 +25,7 @@ from .configuration import configure
 from .consistency import AliasUsage
 from .gateway import Fence, Gateway, Result, batches, gateway
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
-from .gateway.connections import fences_of, has_node, in_own_transaction
+from .gateway.connections import fences_of, has_node, in_own_transaction, runs_first
 from .retrying import note_commit
 
 __all__ = [
@@ -177,6 +177,7 @@ class _Sent:
         else:
             self.deliver()
 
+    @runs_first
     def deliver(self) -> None:
         """Queue the batch now. Cluster errors are reported, not raised."""
         connection = connections[self.using]

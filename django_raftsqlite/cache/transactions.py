@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 from django.db import connections
 
 from ..gateway import Gateway
-from ..gateway.connections import has_node, will_commit
+from ..gateway.connections import has_node, runs_first, will_commit
 from .process import ProcessCache, Sent
 
 Delete = Callable[[list[str]], object]
@@ -57,6 +57,7 @@ class AfterCommit:
         self.keep(delete, [name])
         self._claimed.add(name)
 
+    @runs_first
     def _run(self) -> None:
         _pending.pop(id(self._connection), None)
         for local, sent in self._sent:

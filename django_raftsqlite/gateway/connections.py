@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from django.db import connections
 
@@ -16,6 +16,8 @@ from .. import dbapi
 from ..sqlite import forking
 from ..sqlite.entry import Fence, Result
 from .locks import Held
+
+Hook = TypeVar("Hook", bound=Callable[..., None])
 
 
 def has_node(connection: Any) -> bool:
@@ -45,6 +47,17 @@ def will_commit(connection: Any) -> bool:
     """Return whether an ``atomic()`` block is open that runs its ``on_commit`` hooks when it ends."""
     blocks = connection.atomic_blocks
     return bool(blocks) and connection.commit_on_exit and not begun_by_test_case(blocks)
+
+
+def runs_first(hook: Hook) -> Hook:
+    """Make an ``on_commit`` hook run before the project's, since an error in one of those discards the rest."""
+    hook.__dict__["raftsqlite_first"] = True
+    return hook
+
+
+def order_hooks(connection: Any) -> None:
+    """Move the hooks of :func:`runs_first` to the front, in their order."""
+    connection.run_on_commit.sort(key=lambda entry: getattr(entry[1], "raftsqlite_first", None) is not True)
 
 
 def in_test_transaction(connection: Any) -> bool:
@@ -201,6 +214,7 @@ def check_at_commit(connection: Any, held: Held) -> None:
     """
     transaction = connection.connection.transaction
 
+    @runs_first
     def check() -> None:
         if not transaction.committed:
             with connection.wrap_database_errors:

@@ -128,6 +128,16 @@ def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: Site) -> N
     assert first("price(), cache.get_many(['own', 'mutex', 'later'])") == (-6, {"own": 1, "mutex": 2, "later": 1})
 
 
+def test_a_delete_is_repeated_although_an_earlier_hook_fails(site: Site) -> None:
+    first, second, _ = site.machines
+    first("(block := atomic()).__enter__(), __import__('django').db.connection.on_commit(lambda: 1 / 0)")
+    first("cache.delete('hooked')")
+    second("cache.set('hooked', 'old')")
+    first("sql('UPDATE price SET cents = -7')")
+    assert first("block.__exit__(None, None, None)") == "raised ZeroDivisionError"
+    wait_until("the old value is gone", sees(second, "cache.get('hooked')", None))
+
+
 def test_a_logout_beside_requests_with_the_old_cookie_brings_no_session_back(site: Site) -> None:
     for number in range(ROUNDS):
         one, other, third = site.turns(number)

@@ -149,3 +149,16 @@ def test_an_object_that_refers_to_an_unsaved_one_is_refused_as_by_save() -> None
     line = Order.lines.field.model(order=Order(customer="a"))
     with pytest.raises(ValueError, match="unsaved related object 'order'"):
         later.insert(line)
+
+
+def test_a_hook_that_fails_after_the_commit_loses_no_write() -> None:
+    @transaction.atomic
+    def order() -> None:
+        transaction.on_commit(lambda: 1 / 0)
+        later.insert(Event(text="one"))
+        later.insert(Event(text="two"))
+
+    with pytest.raises(ZeroDivisionError):
+        order()
+    later.flush()
+    assert [*Event.objects.order_by("pk").values_list("text", flat=True)] == ["one", "two"]
