@@ -8,9 +8,8 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from copy import copy
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -132,11 +131,21 @@ def flush(*, using: str = DEFAULT_DB_ALIAS, timeout: float | None = None) -> boo
 def _asked(connection: Any, statements: Sequence[Statement]) -> list[tuple[str, Any]]:
     if isinstance(statements, str):
         raise TypeError("a batch is a list of statements: write [sql], or [(sql, parameters), ...]")
-    # Copied, because the caller may change its list or dict before the statement is sent.
-    asked = [(each, None) if isinstance(each, str) else (each[0], copy(each[1])) for each in statements]
+    asked = [(each, None) if isinstance(each, str) else (each[0], _copied(each[1])) for each in statements]
     with connection.wrap_database_errors:
         batches.check(asked)
     return asked
+
+
+def _copied(parameters: Any) -> Any:
+    """Copy parameters, because the caller may change a list, dict or buffer before the statement is sent."""
+
+    def fixed(value: Any) -> Any:
+        return bytes(value) if isinstance(value, bytearray | memoryview) else value
+
+    if isinstance(parameters, Mapping):
+        return {name: fixed(value) for name, value in parameters.items()}
+    return [*map(fixed, parameters)] if isinstance(parameters, Sequence) else parameters
 
 
 def _gateway(connection: Any) -> Gateway:

@@ -244,3 +244,15 @@ def test_parameters_may_be_reused_once_they_are_handed_over() -> None:
             batches.send([(INSERT, row)])
     assert batches.flush()
     assert names() == ["a", "b"]
+
+
+@pytest.mark.parametrize("kind", [memoryview, lambda buffer: buffer])
+def test_a_buffer_may_be_reused_once_it_is_handed_over(kind: Any) -> None:
+    buffer, sql = bytearray(b"a"), INSERT.replace("%s", "CAST(%s AS TEXT)", 1)
+    with transaction.atomic():
+        batches.send([(sql, (kind(buffer), 0))])
+        buffer[0] = ord("b")
+        batches.send([(sql % ("%(name)s", "0"), {"name": kind(buffer)})])
+        buffer[0] = ord("c")
+    assert batches.flush()
+    assert names() == ["a", "b"]
