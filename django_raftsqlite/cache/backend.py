@@ -45,7 +45,7 @@ class GroupCache(StandardCache):
       cache's leader, and the next query waits for the database to catch up.
     - If catching up takes more than a second, the query returns the older rows. This machine's ``set`` then deletes
       its key instead of storing a value. So does a ``set`` in a transaction whose snapshot is older than the latest
-      cache write.
+      cache write. ``add``, and ``set`` with ``nx`` or ``xx``, store their value all the same.
     - A process waits once for a missing leader, and then drops writes at once. That wait is 0.2 s, or an election
       timeout if machines went silent.
     - After a dropped ``delete_pattern`` or ``clear``, or more than 10,000 dropped keys, the cache is emptied.

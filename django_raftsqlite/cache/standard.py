@@ -319,11 +319,13 @@ class StandardCache(BaseCache):
         statements: list[Asked] = []
         refused: dict[str, Any] = {}
         size = 0
-        may_store = local.marks.may_store(None)
         for key, value in data.items():
             name = self.make_and_validate_key(key, version=version)
             kept = self._keep(key, name, value)
-            if kept is None or not (may_store or self._is_own_session(key)):
+            if not (self._is_own_session(key) or local.marks.may_store(self._misses.pop(name, None))):
+                logger.debug("the value of %r is not cached: it may come from rows that have changed", key)
+                kept = None
+            if kept is None:
                 refused[name] = key
                 continue
             changes[self._space, name] = Change(kept.stored, end)
@@ -371,13 +373,15 @@ class StandardCache(BaseCache):
     ) -> bool | None:
         """Run ADD or UPDATE, and return whether it wrote, or None if the cluster's protocol has no cache.
 
-        A ``lasting`` entry is not evicted before it expires.
+        The caller acts on the answer, so a value from stale rows is written too. A ``lasting`` entry is not evicted
+        before it expires.
         """
         name = self.make_and_validate_key(key, version=version)
         kept = self._keep(key, name, value, lasting=lasting)
         if kept is None:
             return False
         place = self._space, name
+        self._misses.pop(name, None)
         if sql == ADD and process_cache(self._alias).join([place]) and self._look(name, lasting=True)[0] is not None:
             return False  # a transaction that polls a mutex must stay idle, or the holder could never release it
         statements = self._maintenance(1, kept.size)
@@ -450,7 +454,7 @@ class StandardCache(BaseCache):
         return None if seconds is None else int(max(min(seconds * 1000, _MAX_TIMEOUT_MS), 0))
 
     def _keep(self, key: Any, name: str, value: Any, *, lasting: bool = False) -> Kept | None:
-        """Serialize a value. Return None if it is too large, or may come from stale rows."""
+        """Serialize a value. Return None if it is too large."""
         stored = self._values.dump(name, value)
         size = self._size(name, stored)
         session = self._is_session(key)
@@ -459,10 +463,6 @@ class StandardCache(BaseCache):
             if session:
                 raise DataError(text)
             logger.warning("%s: it is not cached", text)
-            return None
-        miss = self._misses.pop(name, None)
-        if miss is not None and not lasting and not process_cache(self._alias).marks.may_store(miss):
-            logger.debug("the value of %r is not cached: it may come from rows that have changed", key)
             return None
         return Kept(size, int(session or lasting), stored)
 

@@ -116,6 +116,17 @@ def test_a_transaction_with_an_older_snapshot_stores_nothing(site: Site) -> None
     assert second("price()") == -4
 
 
+def test_a_transaction_with_an_older_snapshot_adds_a_key_that_nobody_has(site: Site) -> None:
+    first, second, _ = site.machines
+    second("(block := atomic()).__enter__(), sql('SELECT * FROM price')")
+    try:
+        first("sql('UPDATE price SET cents = cents - 1'), cache.delete('price')")
+        second("cache.get_many(['sent', 'paid']), sql('SELECT * FROM price')")
+        assert second("cache.add('sent', 1), cache.set('paid', 1, nx=True)") == (True, True)
+    finally:
+        second("block.__exit__(None, None, None)")
+
+
 def test_a_delete_in_a_transaction_is_repeated_after_its_commit(site: Site) -> None:
     first, second, _ = site.machines
     first("sql('UPDATE price SET cents = -5'), cache.delete('price'), price()")
