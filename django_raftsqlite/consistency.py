@@ -204,7 +204,7 @@ used_databases: dict[str, NodeConfig] = {}
 """The aliases that this process has read or written, with their nodes."""
 
 before_read: list[Callable[[str, bool], None]] = []
-"""Functions that are called before each read, with its alias and whether the read may be delayed."""
+"""Functions that are called before each read, with its alias and whether its level lets the read wait."""
 
 
 class AliasUsage:

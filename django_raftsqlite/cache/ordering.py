@@ -104,7 +104,8 @@ class Marks:
         if self in missed:
             # The key may be missing here for an older reason, while its latest deletion is still on its way.
             _missed.set(missed - {self})
-            if not (wait and self._confirm()):
+            wait = True  # even under reads("local"), or no such page would ever be cached
+            if not self._confirm():
                 self._stale_reads += 1
             seen = self.seen = object()
         if self._catch_up(alias, wait=wait):

@@ -18,6 +18,7 @@ from traceback import format_exception, walk_tb
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
+from django.core.cache import close_caches
 from django.core.management.base import CommandError
 from django.db import OperationalError, close_old_connections, connections
 from django.db.models import Q
@@ -367,6 +368,7 @@ class Worker:
             return normalize_json(task.call(*context, *result.args, **result.kwargs))
         finally:
             end_request()
+            close_caches()  # as after a request: this task's misses must not affect the next one
             if not connection.get_autocommit():
                 connection.close()
                 connection.connect()

@@ -103,6 +103,13 @@ def test_a_machine_whose_site_lags_stores_nothing(site: Site) -> None:
     wait_until("it stores again", sees(last, "price(), cache.get('price')", (-2, -2)))
 
 
+def test_a_page_with_local_reads_fills_the_cache(site: Site) -> None:
+    first, second, _ = site.machines
+    first("sql('UPDATE price SET cents = -8'), cache.delete('price')")
+    wait_until("the second machine has a miss", sees(second, "cache.get('price')", None))
+    assert second("__import__('django_raftsqlite').reads('local')(price)(), cache.get('price')") == (-8, -8)
+
+
 def test_a_transaction_with_an_older_snapshot_stores_nothing(site: Site) -> None:
     first, second, _ = site.machines
     second("sql('UPDATE price SET cents = -3'), cache.delete('price')")
