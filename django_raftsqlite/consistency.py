@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar, cast, overload
+from typing import Any, NamedTuple, overload
 
 from django.core.signals import request_finished, request_started
 from django.utils.connection import ConnectionDoesNotExist
 
+from .common.decorators import F, wrapped
 from .common.wording import listed
 from .dbapi.freshness import LEVELS, LOCAL, Freshness, Level, SeenState, begin_request, end_request
 from .node.api import NodeConfig
@@ -19,7 +19,6 @@ from .retrying import note_commit
 
 __all__ = ["LEVELS", "AliasUsage", "UserSession", "before_read", "reads", "used_databases", "user_session"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 # Under ASGI too, Django calls synchronous receivers on the thread that runs the request's queries.
 request_started.connect(begin_request)
@@ -128,26 +127,21 @@ class reads:
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the block ended."""
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(
-                f"reads() cannot decorate the generator function {function.__qualname__}(): its body runs when it is "
-                f'iterated. Write "with reads({self.level!r}):" inside it.'
-            )
-        if inspect.iscoroutinefunction(function):
 
-            @functools.wraps(function)
-            async def in_block(*args: Any, **kwargs: Any) -> Any:
-                with self:
-                    return await function(*args, **kwargs)
+        async def in_block(*args: Any, **kwargs: Any) -> Any:
+            with self:
+                return await function(*args, **kwargs)
 
-            return cast("F", in_block)
+        async def awaited(coroutine: Any) -> Any:
+            with self:
+                return await coroutine
 
-        @functools.wraps(function)
         def in_block_sync(*args: Any, **kwargs: Any) -> Any:
             with self:
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+            return awaited(result) if inspect.iscoroutine(result) else result
 
-        return cast("F", in_block_sync)
+        return wrapped("reads", function, in_block_sync, in_block)
 
     def __repr__(self) -> str:
         arguments = [repr(self.level)]

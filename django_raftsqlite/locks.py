@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import inspect
 import threading
 import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
-from asgiref.sync import iscoroutinefunction, sync_to_async
+from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.transaction import TransactionManagementError
 
+from .common.decorators import F, wrapped
 from .common.interruptions import Event
 from .gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, expire_barriers, gateway, locks
 from .gateway.connections import (
@@ -32,7 +32,6 @@ from .transactions import concurrent as concurrent_atomic
 
 __all__ = ["SHORTEST_LEASE", "Held", "lock"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
 SHORTEST_LEASE = 2.0
@@ -156,18 +155,11 @@ class lock:
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the lock was given back."""
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"lock() cannot decorate the generator function {function.__qualname__}().")
-        if _is_async(function):
 
-            @functools.wraps(function)
-            async def locked(*args: Any, **kwargs: Any) -> Any:
-                async with self._another():
-                    return await function(*args, **kwargs)
+        async def locked(*args: Any, **kwargs: Any) -> Any:
+            async with self._another():
+                return await function(*args, **kwargs)
 
-            return cast("F", locked)
-
-        @functools.wraps(function)
         def locked_sync(*args: Any, **kwargs: Any) -> Any:
             with self._another():
                 result = function(*args, **kwargs)
@@ -179,7 +171,7 @@ class lock:
                 )
             return result
 
-        return cast("F", locked_sync)
+        return wrapped("lock", function, locked_sync, locked)
 
     def __repr__(self) -> str:
         return f"lock({self.name!r}, lease={self.lease:g}, wait={self.wait:g}, using={self.using!r})"
@@ -230,14 +222,6 @@ class lock:
             held, self._held = self._held, None
         if held is not None and (connection is None or not keep_until_end(connection, held)):
             held.release(claim=None if connection is None else lease_claim(connection))
-
-
-def _is_async(function: Callable[..., Any]) -> bool:
-    """Return whether a call gives a coroutine. ``dispatch()`` of an asynchronous view does, but is not marked so."""
-    method = getattr(function, "func", function)  # method_decorator() passes a partial of the bound method
-    if getattr(method, "__name__", "") == "dispatch" and hasattr(method, "__self__"):
-        return bool(getattr(method.__self__, "view_is_async", False)) or iscoroutinefunction(function)
-    return iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__)
 
 
 def _in_own_thread(work: Callable[[], T]) -> Future[T]:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import functools
-import inspect
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
+from .common.decorators import F, wrapped
 from .errors import TransactionConflict
 from .exceptions import CommitOutcomeUnknown
 from .gateway.connections import in_test_transaction
@@ -24,7 +23,6 @@ from .gateway.retried_ids import RetriedIds
 
 __all__ = ["FIRST_PAUSE", "LONGEST_PAUSE", "Attempt", "Errors", "note_commit", "retry"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 
 FIRST_PAUSE = 0.01
@@ -135,27 +133,20 @@ class retry:
 
     def __call__(self, function: F) -> F:
         """Decorate; raises TypeError for a generator function, whose body would run after the attempt ended."""
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"retry() cannot decorate the generator function {function.__qualname__}().")
-        if inspect.iscoroutinefunction(function):
 
-            @functools.wraps(function)
-            async def repeated(*args: Any, **kwargs: Any) -> Any:
-                async for attempt in self:
-                    with attempt:
-                        return await function(*args, **kwargs)
-                return None  # never: the last attempt returned or raised
+        async def repeated(*args: Any, **kwargs: Any) -> Any:
+            async for attempt in self:
+                with attempt:
+                    return await function(*args, **kwargs)
+            return None  # never: the last attempt returned or raised
 
-            return cast("F", repeated)
-
-        @functools.wraps(function)
         def repeated_sync(*args: Any, **kwargs: Any) -> Any:
             for attempt in self:
                 with attempt:
                     return function(*args, **kwargs)
             return None  # never: the last attempt returned or raised
 
-        return cast("F", repeated_sync)
+        return wrapped("retry", function, repeated_sync, repeated)
 
     def __repr__(self) -> str:
         names = [error.__name__ for error in self.on]

@@ -12,7 +12,10 @@ from typing import Any
 
 import pytest
 from asgiref.sync import sync_to_async
+from django.test import RequestFactory
 from django.utils.connection import ConnectionDoesNotExist
+from django.utils.decorators import method_decorator
+from django.views import View
 
 from django_raftsqlite import reads
 from django_raftsqlite.consistency import AliasUsage, UserSession
@@ -99,6 +102,20 @@ def test_a_coroutine_function_may_be_decorated() -> None:
     assert asyncio.run(view()) == ("leader", "leader")
 
 
+def test_an_asynchronous_view_has_its_level_however_it_is_decorated() -> None:
+    class Report(View):
+        async def get(self, request: Any) -> str:
+            return demanded().level
+
+    views = [
+        reads("leader")(Report.as_view()),
+        reads("leader")(lambda request: Report.as_view()(request)),  # noqa: PLW0108 - it hides that the view is async
+        reads("leader")(sync_to_async(lambda request: demanded().level)),
+        method_decorator(reads("leader"), "dispatch")(type("Report", (Report,), {})).as_view(),
+    ]
+    assert [asyncio.run(view(RequestFactory().get("/"))) for view in views] == ["leader"] * 4
+
+
 def test_a_block_may_be_async_and_belongs_to_its_task() -> None:
     """Two tasks that take turns do not see each other's level."""
 
@@ -164,7 +181,7 @@ def test_a_generator_function_is_refused() -> None:
         yield 1
 
     for function in (generator, async_generator):
-        with pytest.raises(TypeError, match=r'Write "with reads\(.leader.\):" inside it'):
+        with pytest.raises(TypeError, match=r"Use reads\(\) inside it"):
             reads("leader")(function)
 
 

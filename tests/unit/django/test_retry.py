@@ -486,3 +486,16 @@ def test_an_object_keeps_a_primary_key_of_its_own() -> None:
     event = Event(pk=key, text="mine")
     retried(event.save, event.save, lambda: Event.objects.create(pk=key + 1, text="other"))
     assert Event.objects.get(pk=key).text == "mine"
+
+
+def test_a_function_under_sync_to_async_is_repeated() -> None:
+    errors = [TransactionConflict("once")]
+
+    @retry()
+    @sync_to_async
+    def work() -> str:
+        if errors:
+            raise errors.pop()
+        return "done"
+
+    assert asyncio.run(work()) == "done"
