@@ -21,7 +21,7 @@ from . import exceptions as driver
 from .base import driver_style
 from .common.interruptions import raise_if_interruption
 from .configuration import configure
-from .consistency import AliasUsage
+from .consistency import AliasUsage, user_session
 from .gateway import Fence, Gateway, Result, batches, gateway
 from .gateway.batches import OUTAGES, TOLD_EVERY, count_dropped
 from .gateway.connections import fences_of, has_node, in_own_transaction, runs_first
@@ -203,6 +203,8 @@ class _Sent:
             self._tell([error], node)
         else:
             note_commit()
+            if (session := user_session()) is not None:
+                session.queued = True
             answers.add_done_callback(functools.partial(self._settled, node))
 
     def _settled(self, node: Gateway, answers: Future[list[Answer]]) -> None:

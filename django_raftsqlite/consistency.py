@@ -159,7 +159,8 @@ class UserSession:
 
     Inside it, every read that is not ``"local"`` is at least as new as its alias's state in ``seen``, unless a block
     requires something else. ``used`` has the nodes of the aliases that were read or written, and ``wrote`` has the
-    written aliases. The request's threads and tasks share the object, which may be entered repeatedly.
+    written aliases. ``queued`` says that the request has queued a write, which may still commit. The request's
+    threads and tasks share the object, which may be entered repeatedly.
 
     ``unread`` is the error that kept the user's session from being read from the cache, which leaves the user
     unidentified. ``failure`` is the exception that Django has answered with a 500.
@@ -169,6 +170,7 @@ class UserSession:
         self.seen: Mapping[str, SeenState] = seen or {}
         self.used: dict[str, NodeConfig] = {}
         self.wrote: set[str] = set()
+        self.queued = False
         self.unread: Exception | None = None
         self.failure: BaseException | None = None
         self._outer: UserSession | None = None

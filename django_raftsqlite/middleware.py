@@ -59,7 +59,8 @@ class SessionConsistencyMiddleware:
     ``Raftsqlite-Session`` in ``Access-Control-Expose-Headers``. All machines need the same ``SECRET_KEY``.
 
     If the project has databases of other backends, a POST without a quorum gets status 500, since it may have written
-    there. A 503 may follow a cache write that the view did not wait for.
+    there. So does a POST that has queued a write. A 503 may follow the queued writes of a GET, and cache writes other
+    than a session's, even ``incr``.
     """
 
     sync_capable = True
@@ -98,7 +99,7 @@ class SessionConsistencyMiddleware:
         self, request: HttpRequest, exception: BaseException | None, session: UserSession
     ) -> HttpResponseBase | None:
         """Return the response that invites another attempt, if that is safe."""
-        if not isinstance(exception, Unavailable) or session.wrote:
+        if not isinstance(exception, Unavailable) or not _is_repeatable(request, session):
             return None
         if session.missed:
             logger.warning("this node could not catch up with the user's session: %s", exception)
@@ -143,7 +144,7 @@ class SessionConsistencyMiddleware:
         if session.unread is not None:
             # The view took the user for a stranger, and the response deletes the cookie of the session.
             logger.warning("a session could not be read from the cache: %s", session.unread)
-            if session.wrote:
+            if not _is_repeatable(request, session):
                 response = HttpResponseServerError("Your session could not be read.", content_type="text/plain")
             else:
                 response = self.unavailable(request, Unavailable(str(session.unread)))
@@ -203,6 +204,10 @@ class SessionConsistencyMiddleware:
             response.streaming_content = _chunks_async(session, cast("AsyncIterator[bytes]", content))
         else:
             response.streaming_content = _chunks(session, cast("Iterable[bytes]", content))
+
+
+def _is_repeatable(request: HttpRequest, session: UserSession) -> bool:
+    return not session.wrote and (not session.queued or request.method in SAFE_METHODS)
 
 
 def _chunks(session: UserSession, content: Iterable[bytes]) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ from django.test import AsyncClient, Client, override_settings
 from django.urls import path
 from ledger.models import Event
 
-from django_raftsqlite import Unavailable, exceptions, reads, session_token
+from django_raftsqlite import Unavailable, exceptions, later, reads, session_token
 from django_raftsqlite.consistency import user_session
 from django_raftsqlite.dbapi.freshness import SeenState
 from django_raftsqlite.middleware import SessionConsistencyMiddleware
@@ -301,6 +301,18 @@ def saves_in_vain(get_response: Any) -> Any:
 def test_the_same_holds_when_a_middleware_below_finds_no_quorum(page: str, status: int) -> None:
     with override_settings(MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.saves_in_vain"]):
         assert Client(raise_request_exception=False).get(page, {"reason": "no quorum"}).status_code == status
+
+
+def counts_visits(get_response: Any) -> Any:
+    return lambda request: later.insert(Event(text="visit")) or get_response(request)
+
+
+def test_a_post_that_has_queued_a_write_is_not_invited_to_come_again() -> None:
+    client = Client(raise_request_exception=False)
+    with override_settings(MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.counts_visits"]):
+        statuses = [send("/unavailable/?reason=no quorum").status_code for send in (client.post, client.get)]
+    assert later.flush()
+    assert statuses == [500, 503]
 
 
 def test_a_post_may_have_committed_in_a_database_of_another_backend(monkeypatch: pytest.MonkeyPatch) -> None:
