@@ -159,6 +159,7 @@ class GroupCache(StandardCache):
                 f"for the pattern {pattern!r}, the KEY_FUNCTION of this cache gives {made!r}, which does not end in "
                 "the pattern"
             )
+        made.encode()  # see validate_key()
         prefix = made.removesuffix(pattern)
         return prefix, re.sub(r"([*?\[])", r"[\1]", prefix) + pattern.replace("[", "[[]")
 

@@ -110,5 +110,6 @@ def _parsed(line: bytes) -> Key | None:
     with suppress(ValueError):  # the process was killed within its last line
         match json.loads(line):
             case [str(space), str() | None as key]:
+                f"{space}{key}".encode()  # 0.9.0 recorded keys that cannot be sent
                 return space, key
     return None

@@ -56,7 +56,7 @@ T = TypeVar("T")
 Written = list[Result] | bool
 """The results of a write that was waited for. Otherwise True if it is on its way, and False if it was dropped."""
 
-_portable = re.compile(r"[^\x00-\x20\x7f]{1,250}").fullmatch
+_portable = re.compile(r"[^\x00-\x20\x7f\ud800-\udfff]{1,250}").fullmatch
 
 
 class Kept(NamedTuple):
@@ -85,6 +85,7 @@ class StandardCache(BaseCache):
     def validate_key(self, key: str) -> None:
         """Validate a key as Django does, with a fast path for valid keys."""
         if _portable(key) is None:
+            key.encode()  # raises for a lone surrogate, as with Redis; no statement could ever delete such a key
             super().validate_key(key)
 
     def close(self, **_options: Any) -> None:

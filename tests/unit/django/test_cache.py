@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import pickle
 import random
 import threading
@@ -709,6 +710,18 @@ def test_keys_are_warned_about_as_django_does(cache: GroupCache) -> None:
         cache.get("in order")
         cache.get("in_order")
     assert len(found) == 1
+
+
+def test_a_key_that_is_no_unicode_is_refused_and_blocks_no_deletion(cache: GroupCache, node: ProcessNode) -> None:
+    cache.set("a", "old")
+    for call in (lambda key: cache.set(key, 1), cache.delete, cache.delete_pattern):
+        with pytest.raises(UnicodeEncodeError):
+            call("\ud800")
+    assert cache.get("a") == "old"
+    lines = [json.dumps([cache.key_prefix, cache.make_key(key)]) for key in ("\ud800", "a")]
+    (draft := node.config.folder / "cache-0.new").write_text("\n".join(lines))
+    draft.rename(draft.with_suffix(".owed"))
+    eventually(lambda: not rows(node, cache), "the other key is deleted")
 
 
 def test_a_table_that_is_gone_is_made_again(cache: GroupCache, node: ProcessNode) -> None:
