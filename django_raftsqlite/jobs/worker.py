@@ -53,6 +53,8 @@ LONGEST_PAUSE_SECONDS = 1.0
 ATTEMPTS = 5
 LOST = " was lost while it ran this task."
 """Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
+TRACEBACK_END = 100_000
+"""The characters that are kept of each end of a long traceback, so that the failure fits into a transaction."""
 UNKNOWN_SECONDS = 900.0
 """The time for which a task waits for a worker whose code can import it, and accepts its arguments."""
 UNKNOWN_SINCE = "unknown_since="
@@ -449,8 +451,11 @@ def _losses(task: DBTaskResult[Any, Any]) -> list[str]:
 
 def _failure(error: BaseException) -> dict[str, Any]:
     kind = type(error)
+    text = "".join(format_exception(error)).replace("\0", "\\x00")  # which the PostgreSQL setup refuses
+    if len(text) > 2 * TRACEBACK_END:
+        text = f"{text[:TRACEBACK_END]}\n[...]\n{text[-TRACEBACK_END:]}"
     return {
         "status": "FAILED",
         "exception_class_path": f"{kind.__module__}.{kind.__qualname__}",
-        "traceback": "".join(format_exception(error)).encode(errors="backslashreplace").decode(),
+        "traceback": text.encode(errors="backslashreplace").decode(),
     }

@@ -6,11 +6,12 @@ from contextlib import nullcontext
 from unittest.mock import MagicMock
 
 import pytest
+from ledger.models import Event
 from shop.models import Product
 
 from django_raftsqlite import reads
 from django_raftsqlite.errors import WriteAborted
-from django_raftsqlite.jobs.worker import Worker
+from django_raftsqlite.jobs.worker import Worker, _failure
 from django_raftsqlite.node.process import ProcessNode
 
 
@@ -46,3 +47,12 @@ def test_an_idle_worker_reads_its_own_file_at_any_read_level(monkeypatch):
     with reads("leader"):
         assert worker._claim("worker", held=None) is None
         worker._requeue_orphans("worker", held=None)
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("message", ["a\0b", "\ud800", "x" * 10**6], ids=["NUL", "surrogate", "long"])
+def test_the_traceback_of_any_error_can_be_stored(message):
+    text = _failure(ValueError(message))["traceback"]
+    assert text.startswith("ValueError: ")
+    assert len(text) < 300_000
+    assert Event.objects.update(text=text) == 0
