@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import dropwhile, islice, pairwise
 from typing import Final
@@ -25,6 +24,7 @@ from ..tables import PREFIX
 from ..text import DML, MAX_CACHED_LENGTH, Token, comments, has_keyword, is_blank, quoted, renamed, tokens, traits
 from . import pragmas
 from .definitions import check_definition
+from .pragmas import Rule
 
 FOR_UPDATE: Final = "/* raftsqlite: for update */"
 FOR_UPDATE_NOWAIT: Final = "/* raftsqlite: for update nowait */"
@@ -34,7 +34,7 @@ FOR_UPDATE_SKIP_LOCKED: Final = "/* raftsqlite: for update skip locked */"
 _MARKERS: Final = frozenset({FOR_UPDATE, FOR_UPDATE_NOWAIT, FOR_UPDATE_SKIP_LOCKED})
 _CACHE_SIZE: Final = 4096
 _IN_NAME: Final = re.compile(r"\bIN\b(?!\s*\()", re.IGNORECASE)
-_NO_FUNCTIONS: Final[frozenset[str]] = frozenset()
+_STACKED: Final = "You can only execute one statement at a time."
 
 
 class Kind(enum.Enum):
@@ -59,7 +59,6 @@ class Classified:
 
     - ``keyword`` is the verb in upper case (after any `WITH ...`).
     - ``dml`` means that the statement has a rowcount, and ``insert`` that the statement sets lastrowid.
-    - ``returning`` marks a DML statement that returns rows.
     - ``for_update``, ``nowait`` and ``skip_locked`` reflect the FOR UPDATE marker of a SELECT.
     - ``savepoint`` is the name in SAVEPOINT, RELEASE or ROLLBACK TO.
     - ``pragma`` is (lower-case name, value or None).
@@ -77,7 +76,6 @@ class Classified:
     keyword: str
     dml: bool = False
     insert: bool = False
-    returning: bool = False
     for_update: bool = False
     nowait: bool = False
     skip_locked: bool = False
@@ -85,7 +83,7 @@ class Classified:
     pragma: tuple[str, str | None] | None = None
     solo: bool = False
     begin_mode: str | None = None
-    functions: frozenset[str] = _NO_FUNCTIONS
+    functions: frozenset[str] = frozenset()
     tables: frozenset[str] = frozenset()
     updated: frozenset[tuple[str, str]] = frozenset()
     selects: bool = False
@@ -132,12 +130,19 @@ def _remember(cache: dict[str, Classified], sql: str, classified: Classified) ->
 
 
 def _classify(connection: apsw.Connection, sql: str) -> Classified:
-    verb = traits(sql).verb
-    handler = _HANDLERS.get(verb)
-    if handler is None:
-        # Treat every other verb as a write. For an unknown verb, SQLite usually reports a syntax error.
-        return _write(connection, sql, verb)
-    return handler(connection, sql, verb)
+    match verb := traits(sql).verb:
+        case "":
+            return Classified(Kind.EMPTY, verb)
+        case "SELECT" | "VALUES" | "EXPLAIN":
+            return _read(connection, sql, verb)
+        case "BEGIN":
+            return _begin(connection, sql, verb)
+        case "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" | "ATTACH" | "DETACH" | "VACUUM":
+            _prepare(connection, sql)  # which checks the syntax
+            return _by_verb(sql, verb)
+        case "PRAGMA":
+            return _pragma(connection, sql, verb)
+    return _write(connection, sql, verb)  # For an unknown verb, SQLite usually reports a syntax error.
 
 
 def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
@@ -185,10 +190,6 @@ def names_private(connection: apsw.Connection, sql: str) -> bool:
     )
 
 
-def _empty(_connection: apsw.Connection, _sql: str, verb: str) -> Classified:
-    return Classified(Kind.EMPTY, verb)
-
-
 def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     words = [token.text.upper() for token in tokens(sql) if token.text != ";"]
     mode = words[1] if words[1:2] in (["IMMEDIATE"], ["EXCLUSIVE"], ["CONCURRENT"]) else "DEFERRED"
@@ -197,74 +198,52 @@ def _begin(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     return Classified(Kind.BEGIN, verb, begin_mode=mode)
 
 
-def _control(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    words = _statement_tokens(connection, sql)
-    upper = [word.text.upper() for word in words]
+def _by_verb(sql: str, verb: str) -> Classified:
+    words = [token for token in tokens(sql) if token.text != ";"]
+    upper = {word.text.upper() for word in words}
     if verb in {"COMMIT", "END"}:
         return Classified(Kind.COMMIT, "COMMIT")
-    if verb == "SAVEPOINT":
-        return Classified(Kind.SAVEPOINT, verb, savepoint=words[-1].name)
-    if verb == "RELEASE":
-        return Classified(Kind.RELEASE, verb, savepoint=words[-1].name)
-    if "TO" in upper[1:]:
+    if verb in {"ATTACH", "DETACH"}:
+        return Classified(Kind.LOCAL, verb, private=True)
+    if verb == "VACUUM":
+        return Classified(Kind.LOCAL, verb) if "INTO" in upper else Classified(Kind.WRITE, verb, solo=True)
+    if verb != "ROLLBACK":
+        return Classified(Kind[verb], verb, savepoint=words[-1].name)
+    if "TO" in upper:
         return Classified(Kind.ROLLBACK_TO, verb, savepoint=words[-1].name)
     return Classified(Kind.ROLLBACK, verb)
-
-
-def _statement_tokens(connection: apsw.Connection, sql: str) -> list[Token]:
-    """Return the tokens of one statement, after SQLite has checked the syntax."""
-    _prepare(connection, sql)
-    return [token for token in tokens(sql) if token.text != ";"]
-
-
-def _attach(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    _prepare(connection, sql)
-    return Classified(Kind.LOCAL, verb, private=True)
-
-
-def _vacuum(connection: apsw.Connection, sql: str, verb: str) -> Classified:
-    words = _statement_tokens(connection, sql)
-    if any(word.kind == "word" and word.text.upper() == "INTO" for word in words):
-        return Classified(Kind.LOCAL, verb)
-    return Classified(Kind.WRITE, verb, solo=True)
 
 
 def _pragma(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     # A pragma is never prepared here, because many pragmas act during preparation (https://sqlite.org/pragma.html).
     words = list(tokens(sql))
     if any(before.text == ";" != word.text for before, word in pairwise(dropwhile(lambda w: w.text == ";", words))):
-        _refuse_stacked()
+        raise ProgrammingError(_STACKED)
     words = [word for word in words if word.text != ";"]
     schema, name, value = _pragma_parts(words)
     if name is None:
         raise ProgrammingError(f"Not a PRAGMA statement: {sql!r}")
     ruling = pragmas.rule(name, value)
-    if schema not in {None, "main"} and ruling in {
-        pragmas.Rule.STATE,
-        pragmas.Rule.WRITE,
-        pragmas.Rule.IF_SO_ALREADY,
-    }:
+    if schema not in {None, "main"} and ruling in {Rule.STATE, Rule.WRITE, Rule.IF_SO_ALREADY}:
         return Classified(Kind.LOCAL, verb, pragma=(name, value), private=True)
-    if ruling is pragmas.Rule.IF_SO_ALREADY:
+    if ruling is Rule.IF_SO_ALREADY:
         present = connection.execute(f"PRAGMA {name}").fetchone()
-        if present is None or not _same_setting(str(present[0]), value or ""):
-            ruling = pragmas.Rule.REFUSE
-        else:
+        if present is not None and _same_setting(str(present[0]), value or ""):
             # Running the assignment would request the change, so run the query form, which has the same answer.
             return Classified(Kind.LOCAL, verb, pragma=(name, None))
-    if ruling is pragmas.Rule.REFUSE:
+    if ruling not in _PRAGMA_KINDS:
         raise NotSupportedError(pragmas.refusal(name, value))
-    if ruling is pragmas.Rule.STATE and value is not None and pragmas.boolean(value) is None:
+    if ruling is Rule.STATE and value is not None and pragmas.boolean(value) is None:
         raise ProgrammingError(f"PRAGMA {name} is on or off, not {value!r}.")
     return Classified(_PRAGMA_KINDS[ruling], verb, pragma=(name, value))
 
 
 _PRAGMA_KINDS: Final = {
-    pragmas.Rule.READ: Kind.READ,
-    pragmas.Rule.LOCAL: Kind.LOCAL,
-    pragmas.Rule.IGNORE: Kind.EMPTY,
-    pragmas.Rule.STATE: Kind.STATE_PRAGMA,
-    pragmas.Rule.WRITE: Kind.WRITE,
+    Rule.READ: Kind.READ,
+    Rule.LOCAL: Kind.LOCAL,
+    Rule.IGNORE: Kind.EMPTY,
+    Rule.STATE: Kind.STATE_PRAGMA,
+    Rule.WRITE: Kind.WRITE,
 }
 
 
@@ -309,7 +288,9 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
                 "A replicated write cannot use temporary or attached tables: only this connection has them. Copy the"
                 " rows through the application, or use a common table expression."
             )
-        return Classified(Kind.LOCAL, verb, dml=verb in DML, insert=_inserts(verb), private=True, counting=counting)
+        return Classified(
+            Kind.LOCAL, verb, dml=verb in DML, insert=traits(sql).insert, private=True, counting=counting
+        )
     if verb in DML:
         own = sorted(table for table in details.changed if table.startswith("sqlite_") and table != "sqlite_sequence")
         if own:
@@ -332,11 +313,10 @@ def _write(connection: apsw.Connection, sql: str, verb: str) -> Classified:
         Kind.WRITE,
         verb,
         dml=verb in DML,
-        insert=_inserts(verb),
-        returning=verb in DML and details.returns_rows,
-        functions=details.functions | _collations(sql),
-        tables=details.changed,
-        updated=details.updated,
+        insert=traits(sql).insert,
+        functions=_collations(sql) | details.functions,
+        tables=frozenset(details.changed),
+        updated=frozenset(details.updated),
         selects=_selects(sql, verb, prepared=details.selects),
         counting=counting,
     )
@@ -355,7 +335,7 @@ def _calls(sql: str, function: str) -> bool:
     )
 
 
-def _of_modules(connection: apsw.Connection, tables: frozenset[str]) -> bool:
+def _of_modules(connection: apsw.Connection, tables: set[str]) -> bool:
     """Return whether ``tables`` is not empty and contains only virtual tables."""
     rows = connection.execute("SELECT lower(name) FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'")
     return bool(tables) and tables <= {name for (name,) in rows}
@@ -363,7 +343,7 @@ def _of_modules(connection: apsw.Connection, tables: frozenset[str]) -> bool:
 
 def _collations(sql: str) -> frozenset[str]:
     if "COLLATE" not in sql.upper():
-        return _NO_FUNCTIONS
+        return frozenset()
     return frozenset(name.name.lower() for word, name in pairwise(tokens(sql)) if word.text.upper() == "COLLATE")
 
 
@@ -374,7 +354,7 @@ def _selects(sql: str, verb: str, *, prepared: bool) -> bool:
     multi-row VALUES, UPDATE ... FROM and ALTER TABLE, and misses some cases of `IN (SELECT ...)`.
     """
     if verb in DML:
-        return has_keyword(sql, "SELECT") or (prepared and not _inserts(verb)) or _is_in_table(sql)
+        return has_keyword(sql, "SELECT") or (prepared and not traits(sql).insert) or _is_in_table(sql)
     return prepared and verb == "CREATE"
 
 
@@ -385,53 +365,51 @@ def _is_in_table(sql: str) -> bool:
     )
 
 
-def _inserts(verb: str) -> bool:
-    return verb in {"INSERT", "REPLACE"}
+_ROW_ACTIONS: Final = {apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE}
+_SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECURSIVE}
 
 
-_Handler = Callable[[apsw.Connection, str, str], Classified]
-
-_HANDLERS: Final[dict[str, _Handler]] = {
-    "": _empty,
-    "SELECT": _read,
-    "VALUES": _read,
-    "EXPLAIN": _read,
-    "BEGIN": _begin,
-    "COMMIT": _control,
-    "END": _control,
-    "ROLLBACK": _control,
-    "SAVEPOINT": _control,
-    "RELEASE": _control,
-    "ATTACH": _attach,
-    "DETACH": _attach,
-    "VACUUM": _vacuum,
-    "PRAGMA": _pragma,
-}
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Prepared:
     """The facts that SQLite's authorizer reports about a statement (https://sqlite.org/c3ref/c_alter_table.html).
 
     - ``schemas`` holds the schemas used ("main", "temp" or an attached one), and ``written`` those written to.
+    - ``altered`` holds the schema of an ALTER TABLE's table.
     - ``changed`` holds the changed tables, and ``functions`` the called functions, in lower case.
     - ``physical`` holds the tables read whose content differs between nodes, such as `dbstat`.
-    - ``selects`` means that SQLite runs a SELECT for the statement.
     - ``updated`` holds the (table, column) pairs that the statement sets.
+    - ``selects`` means that SQLite runs a SELECT for the statement.
     """
 
-    schemas: frozenset[str]
-    written: frozenset[str]
-    changed: frozenset[str]
-    functions: frozenset[str]
-    physical: frozenset[str]
-    returns_rows: bool
-    selects: bool
-    updated: frozenset[tuple[str, str]] = frozenset()
+    schemas: set[str] = field(default_factory=set)
+    written: set[str] = field(default_factory=set)
+    altered: set[str] = field(default_factory=set)
+    changed: set[str] = field(default_factory=set)
+    functions: set[str] = field(default_factory=set)
+    physical: set[str] = field(default_factory=set)
+    updated: set[tuple[str, str]] = field(default_factory=set)
+    selects: bool = False
 
-
-_ROW_ACTIONS: Final = {apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE}
-_SILENT_ACTIONS: Final = {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_RECURSIVE, apsw.SQLITE_FUNCTION}
+    def note(self, action: int, third: str | None, fourth: str | None, schema: str | None, _within: object) -> int:
+        """Record an action. This method is SQLite's authorizer."""
+        table, name = (third or "").lower(), (fourth or "").lower()
+        self.selects |= action == apsw.SQLITE_SELECT
+        if action == apsw.SQLITE_READ and _is_physical(table):
+            self.physical.add(table)
+        if action == apsw.SQLITE_FUNCTION:
+            self.functions.add(name)
+        elif action == apsw.SQLITE_ALTER_TABLE:
+            self.altered.add(third or "main")
+        elif schema is not None:
+            self.schemas.add(schema)
+            if action in _ROW_ACTIONS:
+                self.changed.add(table)
+            if action == apsw.SQLITE_UPDATE:
+                self.updated.add((table, name))
+            # A table's definition is a row of sqlite_schema or sqlite_temp_schema, so CREATE appears as an INSERT.
+            if action not in _SILENT_ACTIONS:
+                self.written.add(schema)
+        return apsw.SQLITE_OK
 
 
 def _prepare(connection: apsw.Connection, sql: str) -> _Prepared:
@@ -449,49 +427,17 @@ def _prepare(connection: apsw.Connection, sql: str) -> _Prepared:
 
 
 def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
-    schemas: set[str] = set()
-    written: set[str] = set()
-    changed: set[str] = set()
-    updated: set[tuple[str, str]] = set()
-    functions: set[str] = set()
-    altered: set[str] = set()
-    physical: set[str] = set()
-    tail = ""
-    returns_rows = selects = False
+    found, tail = _Prepared(), ""
 
-    def authorizer(
-        action: int, third: str | None, fourth: str | None, schema: str | None, _within: str | None
-    ) -> int:
-        nonlocal selects
-        selects = selects or action == apsw.SQLITE_SELECT
-        if action == apsw.SQLITE_READ and _is_physical((third or "").lower()):
-            physical.add((third or "").lower())
-        if action == apsw.SQLITE_FUNCTION:
-            functions.add((fourth or "").lower())
-        elif action == apsw.SQLITE_ALTER_TABLE:
-            # A rename also rewrites temporary triggers that mention the table. Only the table's own schema counts.
-            altered.add(third or "main")
-        elif schema is not None:
-            schemas.add(schema)
-            if action in _ROW_ACTIONS:
-                changed.add((third or "").lower())
-            if action == apsw.SQLITE_UPDATE:
-                updated.add(((third or "").lower(), (fourth or "").lower()))
-            # A table's definition is a row of sqlite_schema or sqlite_temp_schema, so CREATE appears as an INSERT.
-            if action not in _SILENT_ACTIONS:
-                written.add(schema)
-        return apsw.SQLITE_OK
-
-    def tracer(cursor: apsw.Cursor, first: str, _bindings: object) -> bool:
-        nonlocal tail, returns_rows
+    def tracer(_cursor: apsw.Cursor, first: str, _bindings: object) -> bool:
+        nonlocal tail
         tail = sql[len(first) :]
-        returns_rows = bool(cursor.get_description())
         return False
 
     cursor = connection.cursor()
     cursor.exec_trace = tracer
     previous = connection.authorizer
-    connection.authorizer = authorizer
+    connection.authorizer = found.note
     try:
         # Bypass the statement cache, because a cached statement would not call the authorizer again.
         cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
@@ -501,19 +447,10 @@ def _prepare_once(connection: apsw.Connection, sql: str) -> _Prepared:
         connection.authorizer = previous
         cursor.close(True)
     if not is_blank(tail):
-        _refuse_stacked()
-    if altered:
-        schemas = written = altered
-    return _Prepared(
-        frozenset(schemas),
-        frozenset(written),
-        frozenset(changed),
-        frozenset(functions),
-        frozenset(physical),
-        returns_rows,
-        selects,
-        frozenset(updated),
-    )
+        raise ProgrammingError(_STACKED)
+    if found.altered:  # A rename also rewrites temporary triggers that mention the table. Only its own schema counts.
+        found.schemas = found.written = found.altered
+    return found
 
 
 def _by_text(sql: str) -> _Prepared:
@@ -521,9 +458,8 @@ def _by_text(sql: str) -> _Prepared:
 
     Such a connection sees no triggers, so it can prepare neither a write to a view nor DROP TRIGGER.
     """
-    names = frozenset(token.name.lower() for token in tokens(sql))
-    main, physical = frozenset({"main"}), frozenset(filter(_is_physical, names))
-    return _Prepared(main, main, frozenset(), names, physical, returns_rows="returning" in names, selects=True)
+    names = {token.name.lower() for token in tokens(sql)}
+    return _Prepared({"main"}, {"main"}, functions=names, physical=set(filter(_is_physical, names)), selects=True)
 
 
 def _is_physical(table: str) -> bool:
@@ -536,7 +472,3 @@ def _is_physical(table: str) -> bool:
 def _all_pragmas() -> frozenset[str]:
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         return frozenset(str(name) for (name,) in connection.execute("PRAGMA pragma_list"))
-
-
-def _refuse_stacked() -> None:
-    raise ProgrammingError("You can only execute one statement at a time.")

@@ -148,7 +148,7 @@ class KnownSchema:
 
     def __init__(self) -> None:
         self._schema: Schema | None = None
-        self._references = _References()
+        self._references: dict[tuple[str, ...], list[Any]] = {}  # each table's foreign keys, by its definitions
 
     def get(self, reader: Callable[[], SQLiteConnection]) -> Schema:
         """Return the cached schema, or read the schema if necessary.
@@ -159,21 +159,14 @@ class KnownSchema:
         """
         schema = self._schema
         if schema is None or (schema.definitions is None and schema.cookie != _cookie(reader())):
-            schema = self._schema = _read(reader(), self._references)
+            schema = self._schema = _read(reader(), self)
         return schema
 
     def forget(self) -> None:
         """Discard the cached schema, because the schema has changed."""
         self._schema = None
 
-
-class _References:
-    """A cache of each table's foreign keys, which are read again only when the table's definitions change."""
-
-    def __init__(self) -> None:
-        self._known: dict[tuple[str, ...], list[Any]] = {}
-
-    def get(self, connection: SQLiteConnection, stored: list[Any], cookie: int) -> list[Any]:
+    def foreign_keys(self, connection: SQLiteConnection, stored: list[Any], cookie: int) -> list[Any]:
         """Return the foreign keys of all tables, querying only the tables whose definitions have changed.
 
         ``stored`` holds the schema's rows, and ``cookie`` is the `schema_version` at which they were read.
@@ -181,7 +174,7 @@ class _References:
         definitions: dict[str, tuple[str, ...]] = {}
         for _, table, sql in stored:
             definitions[table] = (*definitions.get(table, ()), sql)
-        known = self._known
+        known = self._references
         found = {key: known.get(key, []) for key in definitions.values()}
         changed = (table for table, key in definitions.items() if key not in known)
         while tables := tuple(islice(changed, connection.limit(apsw.SQLITE_LIMIT_VARIABLE_NUMBER))):
@@ -189,16 +182,15 @@ class _References:
             for table, *reference in rows:
                 found[definitions[table]].append(reference)
         if _cookie(connection) == cookie:  # otherwise the rows may belong to newer definitions
-            self._known = found
+            self._references = found
         return [reference for references in found.values() for reference in references]
 
 
 def _cookie(connection: SQLiteConnection) -> int:
-    cookie: Any = connection.pragma("schema_version")
-    return int(cookie)
+    return int(connection.pragma("schema_version"))
 
 
-def _read(connection: SQLiteConnection, known: _References) -> Schema:
+def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     # Read the numbers first. An old number with a new schema is detected later, but the reverse is not.
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
     definitions = load_definitions(connection) if counted else None
@@ -219,7 +211,7 @@ def _read(connection: SQLiteConnection, known: _References) -> Schema:
         counting = counting or counts
         if c_functions:
             borrowing[table] = c_functions.union(borrowing.get(table, ()))
-    references = known.get(connection, stored, cookie)
+    references = known.foreign_keys(connection, stored, cookie)
     acting = [(parent, child) for parent, child, acts, _ in references if acts]
     searched = _with_parents({parent for parent, _, _, indexed in references if not indexed}, acting)
     # With ON CONFLICT REPLACE in its definition, any write to a table may delete rows.

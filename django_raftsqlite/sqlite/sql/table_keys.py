@@ -16,6 +16,7 @@ from ..entry import Row, SQLiteValue, pack
 from ..lock_modes import HASHED
 from ..service_tables import DERIVED, NAMED_BY_UNIQUE_KEY
 from ..text import folded, outer_tokens, quoted, tokens
+from . import create_table
 
 _UNIQUE_INDEXES = 'SELECT name, origin FROM pragma_index_list(?) WHERE "unique" ORDER BY name'
 _COUNTED_ROWS = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ? COLLATE NOCASE"
@@ -201,12 +202,12 @@ def read_table_keys(connection: apsw.Connection, table: str) -> TableKeys | None
     )
 
 
-def _inputs(expressions: list[str], generated: set[str], create_table: str) -> set[str]:
+def _inputs(expressions: list[str], generated: set[str], sql: str) -> set[str]:
     """Return the names in some expressions, and in the definitions of the ``generated`` columns that they use."""
     names = {folded(token.name) for each in expressions for token in tokens(each)}
     if used := names & generated:
-        definitions = [each for each in index_terms(create_table)[0] if folded(next(tokens(each)).name) in used]
-        names |= _inputs(definitions, generated - used, create_table)
+        definitions = [each for each in create_table.definitions(sql) if folded(next(tokens(each)).name) in used]
+        names |= _inputs(definitions, generated - used, sql)
     return names
 
 
@@ -224,14 +225,11 @@ def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:
 
 def index_terms(definition: str) -> tuple[list[str], str]:
     """Return the columns or expressions of a `CREATE INDEX`, without their directions, and its condition."""
-    outer = list(outer_tokens(definition))
-    opening, closing, *_ = (start for start, token in outer if token.text in {"(", ")"})
-    listed = definition[opening + 1 : closing] + ","
-    written, begin = [], 0
-    for (previous, word), (start, token) in pairwise(outer_tokens(listed)):
-        if token.text == ",":
-            written.append(listed[begin : previous if word.text.upper() in {"ASC", "DESC"} else start])
-            begin = start + 1
+    written = []
+    for term in create_table.definitions(definition):
+        *_, (start, last) = outer_tokens(term)
+        written.append(term[:start] if last.text.upper() in {"ASC", "DESC"} else term)
+    outer = outer_tokens(definition)
     where = (definition[start + len("WHERE") :] for start, token in outer if token.text.upper() == "WHERE")
     return written, next(where, "1")
 

@@ -91,9 +91,9 @@ def test_the_verb_says_what_a_statement_is(
 def test_a_classification_says_what_the_cursor_must_know(reader: SQLiteConnection) -> None:
     """rowcount, lastrowid and rows."""
     found = classify(reader, "INSERT INTO t(a) VALUES (1) RETURNING id")
-    assert (found.dml, found.insert, found.returning) == (True, True, True)
+    assert (found.dml, found.insert) == (True, True)
     found = classify(reader, "UPDATE t SET a = 'RETURNING'")
-    assert (found.dml, found.insert, found.returning) == (True, False, False)
+    assert (found.dml, found.insert) == (True, False)
     assert not classify(reader, "CREATE TABLE u(a)").dml
     assert classify(reader, "VACUUM").solo
 
