@@ -71,11 +71,8 @@ def merge_wal(connection: SQLiteConnection) -> FileIdentity | None:
 
 def identify(path: Path) -> FileIdentity:
     """Identify a file that no node has open, without changing the file. Raises apsw.Error."""
-    connection = open_for_inspection(path)
-    try:
+    with closing(open_for_inspection(path)) as connection:
         return known_by(connection)
-    finally:
-        connection.close()
 
 
 def identify_without_wal(path: Path) -> FileIdentity | None:

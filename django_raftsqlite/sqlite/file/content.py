@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import apsw
-import msgpack
 
 from ...common.clock import monotonic
 from ...common.shortages import is_shortage
@@ -109,12 +108,9 @@ class _Hashing:
                 raise self._ended from error
             if is_shortage(error):  # which says nothing about the content
                 raise
-            self._unreadable(str(error))
+            self._problem = self._problem or str(error)
+            self._note(["unreadable"])
         return Content(index, self._digest.digest(), self._size, self._problem)
-
-    def _unreadable(self, problem: str) -> None:
-        self._problem = self._problem or problem
-        self._note(["unreadable"])
 
     def _check(self) -> None:
         findings: Any = self._connection.execute("PRAGMA integrity_check(3)").fetchall()
@@ -167,19 +163,16 @@ class _Hashing:
         for row in rows:
             pack(row)
             if len(packed()) > BYTES_AT_ONCE:
-                self._take(packer)
+                self._take(packer.bytes())
+                packer.reset()
                 self._check_cancelled()
                 time.sleep(min(monotonic() - began, MAX_PAUSE_SECONDS))
                 began = monotonic()
-        self._take(packer)
-
-    def _take(self, packer: msgpack.Packer) -> None:
-        data = packer.bytes()
-        packer.reset()
-        self._digest.update(data)
-        self._size += len(data)
+        self._take(packer.bytes())
 
     def _note(self, values: Any) -> None:
-        packed = pack(values)
-        self._digest.update(packed)
-        self._size += len(packed)
+        self._take(pack(values))
+
+    def _take(self, data: bytes) -> None:
+        self._digest.update(data)
+        self._size += len(data)

@@ -6,10 +6,10 @@ import os
 import shutil
 import time
 import urllib.parse
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import apsw
 
@@ -52,9 +52,7 @@ class Copied:
 
 def layout_of(connection: apsw.Connection) -> Layout:
     """Return the page size and text encoding of a connection's database."""
-    page_size: Any = connection.pragma("page_size")
-    encoding: Any = connection.pragma("encoding")
-    return Layout(page_size, encoding)
+    return Layout(connection.pragma("page_size"), connection.pragma("encoding"))
 
 
 def need_space(folder: Path, size: int) -> None:
@@ -73,27 +71,26 @@ def copy_database(source: Path, target: Path, mode: int, check_cancelled: Callab
     reused during that time, so the copy is made as fast as the disk allows. ``check_cancelled`` is called repeatedly,
     and may raise to cancel. Raises NoSpace, OSError and apsw.Error. If the copying fails, ``target`` is removed.
     """
-    reader = open_reader(source, ())
-    try:
+    with closing(open_reader(source, ())) as reader:
         reader.execute("BEGIN")
-        pages: Any = reader.pragma("page_count")
         page_size = layout_of(reader).page_size
-        need_space(target.parent, pages * page_size)
-        descriptor = files.create(target, mode)
-        try:
+        with _new_file(target, mode, reader.pragma("page_count") * page_size) as descriptor:
             _copy(reader, target, descriptor, page_size, check_cancelled)
-        except BaseException:
-            target.unlink(missing_ok=True)
-            raise
-        finally:
-            os.close(descriptor)
-    finally:
-        reader.close(True)
+            return inspect_copy(target)
+
+
+@contextmanager
+def _new_file(path: Path, mode: int, size: int) -> Iterator[int]:
+    """Create a file if ``size`` bytes fit, and yield its descriptor. If the block fails, the file is removed."""
+    need_space(path.parent, size)
+    descriptor = files.create(path, mode)
     try:
-        return inspect_copy(target)
+        yield descriptor
     except BaseException:
-        target.unlink(missing_ok=True)
+        path.unlink(missing_ok=True)
         raise
+    finally:
+        os.close(descriptor)
 
 
 def _copy(
@@ -101,7 +98,7 @@ def _copy(
 ) -> None:
     with forking.opening:
         writer = SQLiteConnection(str(target), flags=apsw.SQLITE_OPEN_READWRITE)
-    try:
+    with closing(writer):
         # No journal is needed, because a copy that a crash leaves incomplete is discarded.
         writer.pragma("journal_mode", "off")
         writer.pragma("synchronous", 0)
@@ -114,8 +111,6 @@ def _copy(
                 if synced - backup.remaining >= SYNC_BYTES // page_size:
                     synced = backup.remaining
                     pace(lambda: files.sync_descriptor(descriptor, data_only=True))
-    finally:
-        writer.close(True)
 
 
 def pace(sync: Callable[[], object]) -> None:
@@ -128,11 +123,9 @@ def pace(sync: Callable[[], object]) -> None:
 def duplicate(source: int, path: Path, mode: int, check_cancelled: Callable[[], object]) -> Path:
     """Copy an open file durably to a new file beside ``path``, and return that. Raises NoSpace and OSError."""
     size = os.fstat(source).st_size
-    need_space(path.parent, size)
     sound = path.with_name(f"{path.name}-sound")
     sound.unlink(missing_ok=True)
-    target = files.create(sound, mode)
-    try:
+    with _new_file(sound, mode, size) as target:
         done = 0
         while done < size:
             check_cancelled()
@@ -142,11 +135,6 @@ def duplicate(source: int, path: Path, mode: int, check_cancelled: Callable[[], 
             done += written
             pace(lambda: files.sync_descriptor(target, data_only=True))
         files.sync_descriptor(target)
-    except BaseException:
-        sound.unlink(missing_ok=True)
-        raise
-    finally:
-        os.close(target)
     return sound
 
 
@@ -182,9 +170,6 @@ def open_copy(path: Path) -> SQLiteConnection:
 
 def inspect_copy(path: Path) -> Copied:
     """Return a description of a copy. Raises apsw.Error if the file is not a copy of a node's database."""
-    connection = open_copy(path)
-    try:
+    with closing(open_copy(path)) as connection:
         state = load_state(connection)
         return Copied(state.applied_index, state.applied_term, path.stat().st_size, layout_of(connection))
-    finally:
-        connection.close(True)

@@ -17,7 +17,7 @@ from ..tables import create
 from .clean_stop import FileIdentity, known_by, merge_wal
 from .copying import layout_of
 from .foreign_writes import Watch
-from .wal import WriteAheadLog
+from .wal import WriteAheadLog, truncate
 
 
 class DatabaseFile:
@@ -117,7 +117,7 @@ class DatabaseFile:
         try:
             self.watch.check_commits()  # ensures that no commit has followed these frames
             if frames >= 0:
-                self.wal.truncate(frames)
+                truncate(self.connection, frames)
         finally:
             self.connection.execute("ROLLBACK")
 

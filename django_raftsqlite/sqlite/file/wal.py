@@ -196,10 +196,6 @@ class WriteAheadLog:
         self._pages = 0
         return True
 
-    def truncate(self, frames: int) -> None:
-        """Truncate the WAL to ``frames`` frames. The caller must hold SQLite's write lock. Raises OSError."""
-        truncate(self._connection, frames)
-
     @contextmanager
     def noticing(self) -> Iterator[None]:
         """Wrap a block that runs a checkpoint, and turn a failed fsync in the block into LostWrite.
