@@ -1,10 +1,18 @@
-"""The state of another process."""
+"""Other processes: the interpreter that runs helpers, and the state of a process."""
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 from .interruptions import raise_if_interruption
+
+
+def interpreter() -> str:
+    """Return the interpreter's path, also where this process is another program that has Python built in."""
+    if Path(sys.executable or "").name.startswith("python"):
+        return sys.executable
+    return str(Path(sys.exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}"))
 
 
 def is_suspended(pid: int | None) -> bool:

@@ -29,8 +29,8 @@ from django.conf import settings
 from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import import_string
 
-from ..common.interpreter import interpreter
 from ..common.interruptions import Semaphore, try_acquire
+from ..common.processes import interpreter
 from ..gateway import DatabaseFile, Gateway
 from .limits import (
     MAX_WAIT_SECONDS,

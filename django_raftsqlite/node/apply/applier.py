@@ -17,7 +17,7 @@ from typing import NamedTuple
 import apsw
 
 from ...common.clock import monotonic
-from ...common.heap import HeapTrimmer
+from ...common.memory import HeapTrimmer
 from ...common.priority import PRIORITY
 from ...common.shortages import PAUSE_SECONDS, is_shortage, log_shortage, start_thread
 from ...raft.storage.abort_records import Verdict

@@ -23,8 +23,8 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...common.interpreter import interpreter
 from ...common.interruptions import InternalTimeoutError, raise_if_interruption
+from ...common.processes import interpreter
 from .. import matcher
 
 TIMEOUT_SECONDS: Final = 5.0

@@ -15,8 +15,7 @@ from typing import Any, Final
 
 import apsw
 
-from ...common.heap import trim_heap
-from ...common.memory import memory_limit
+from ...common.memory import memory_limit, trim_heap
 from ..determinism.connections import WRITER_CACHE_KIB
 from ..text import traits
 
