@@ -89,8 +89,8 @@ class GroupCache(StandardCache):
         """As ttl(), in milliseconds."""
         name = self.make_and_validate_key(key, version=version)
         with self._errors():
-            left = process_cache(self._alias).milliseconds_left(self._space, name)
-        if not left or self._look(name)[1]:
+            _, left = process_cache(self._alias).entry(self._space, name)
+        if left <= 0 or self._look(name)[1]:
             return 0
         return None if left == inf else int(left)
 
@@ -189,16 +189,7 @@ class GroupCache(StandardCache):
         thread_local: bool | None = None,
     ) -> Lock:
         """Return a lock with this name, which expires after ``timeout`` seconds. It does not protect data."""
-        return Lock(
-            self,
-            key,
-            version,
-            timeout=timeout,
-            sleep=sleep,
-            blocking_timeout=blocking_timeout,
-            blocking=blocking,
-            thread_local=thread_local,
-        )
+        return Lock(self, key, version, timeout, sleep, blocking_timeout, blocking, thread_local)
 
     # ---- the same, awaited
 

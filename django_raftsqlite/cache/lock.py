@@ -11,9 +11,9 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from hashlib import blake2b
 from math import inf
-from types import TracebackType
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -37,6 +37,7 @@ _waiters: WeakValueDictionary[tuple[str, str], set[object]] = WeakValueDictionar
 os.register_at_fork(after_in_child=_waiters.clear)
 
 
+@dataclass(eq=False, repr=False)
 class Lock:
     """A lock that avoids duplicate work, as long as the work takes less than ``timeout`` seconds.
 
@@ -47,27 +48,18 @@ class Lock:
     a token acts for the latest holder, unless ``thread_local`` is True.
     """
 
-    def __init__(
-        self,
-        cache: StandardCache,
-        key: Any,
-        version: int | None,
-        *,
-        timeout: float | None,
-        sleep: float,
-        blocking_timeout: float | None,
-        blocking: bool = True,
-        thread_local: bool | None = None,
-    ) -> None:
-        self.name = cache.make_and_validate_key(key, version=version)
-        self.timeout = timeout or None  # in django-redis, 0 means never too
-        self.sleep = sleep
-        self.blocking = blocking
-        self.blocking_timeout = blocking_timeout
-        self.thread_local = thread_local
-        self._cache = cache
-        self._key = key
-        self._version = version
+    _cache: StandardCache
+    _key: Any
+    _version: int | None
+    timeout: float | None
+    sleep: float
+    blocking_timeout: float | None
+    blocking: bool
+    thread_local: bool | None
+
+    def __post_init__(self) -> None:
+        self.name = self._cache.make_and_validate_key(self._key, version=self._version)
+        self.timeout = self.timeout or None  # in django-redis, 0 means never too
         self._tokens: dict[object, int] = {}
 
     # ---- acquiring
@@ -254,17 +246,13 @@ class Lock:
     async def __aenter__(self) -> Lock:
         return self._entered(await self.aacquire())
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         try:
             self._left(self.release())
         except Error as problem:
             self._left(problem)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         try:
             self._left(await self.arelease())
         except Error as problem:

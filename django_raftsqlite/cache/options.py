@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cache
 from importlib import import_module
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -23,16 +23,8 @@ SESSIONS = "django.contrib.sessions."
 NAMES = ("wait", "MAX_BYTES", "MAX_VALUE_BYTES", "MAX_ENTRIES", "CULL_FREQUENCY")
 
 
-class Options(NamedTuple):
-    """The options that are not Django's own. ``wait`` is None by default."""
-
-    wait: bool | Literal["sessions"] | None
-    max_bytes: int
-    max_value_bytes: int
-
-
-def read_options(given: Mapping[str, Any]) -> Options:
-    """Check a cache's ``OPTIONS``. Raises ImproperlyConfigured."""
+def read_options(given: Mapping[str, Any]) -> tuple[bool | Literal["sessions"] | None, int, int]:
+    """Check a cache's ``OPTIONS``, and return "wait", MAX_BYTES and MAX_VALUE_BYTES. Raises ImproperlyConfigured."""
     for name in given:
         if name not in NAMES:
             raise ImproperlyConfigured(f"CACHES: GroupCache has no option {name!r}, only {listed(NAMES)}.")
@@ -45,7 +37,7 @@ def read_options(given: Mapping[str, Any]) -> Options:
     largest = given.get("MAX_VALUE_BYTES", min(MAX_VALUE_BYTES, size))
     if type(largest) is not int or not 0 < largest <= size:
         raise _wrong("MAX_VALUE_BYTES", largest, f'a number of bytes up to OPTIONS["MAX_BYTES"], which is {size}')
-    return Options(wait, size, largest)
+    return wait, size, largest
 
 
 def _wrong(name: str, value: object, expected: str) -> ImproperlyConfigured:
@@ -56,19 +48,13 @@ def alias_of(location: object) -> str:
     return str(location or "cache")
 
 
-class SessionKeys(NamedTuple):
-    """Prefixes of keys: of ``all`` sessions, and of those that the engine ``owns``, with no copy in a database."""
-
-    all: tuple[str, ...]
-    owns: tuple[str, ...]
-
-
 @cache
-def session_keys(engine: str) -> SessionKeys:
+def session_keys(engine: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the key prefixes of all sessions, and of those that the engine *owns*, with no copy in a database."""
     standard = import_module(f"{SESSIONS}backends.cache").SessionStore
     if engine.startswith(SESSIONS):
-        return SessionKeys((SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ())
+        return (SESSIONS,), (standard.cache_key_prefix,) if engine == standard.__module__ else ()
     store = import_module(engine).SessionStore
     prefix = getattr(store, "cache_key_prefix", SESSIONS)
     # Django's save() creates a session with add(), so its set() only ever changes one.
-    return SessionKeys((SESSIONS, prefix), (prefix,) if prefix and store.save is standard.save else ())
+    return (SESSIONS, prefix), (prefix,) if prefix and store.save is standard.save else ()

@@ -127,31 +127,32 @@ class ProcessCache:
 
     def get(self, space: str, key: str, *, lasting: bool = False) -> Stored | None:
         """Return the stored value, or None. Writes of ``lasting`` entries are awaited, so those are never hidden."""
-        joined = self._written_by_caller(space, key) if self._joined else None
-        if self._changes and not lasting and joined is None:
-            change = self._changed(space, key)
-            if change is not None:
-                return change.stored if self._elapsed() < change.ends else None
+        stored, left = self.entry(space, key, lasting=lasting)
+        return stored if left > 0 else None
+
+    def entry(self, space: str, key: str, *, lasting: bool = False) -> tuple[Stored | None, float]:
+        """Return an entry's value and the milliseconds that it has left, which are not above 0 if it is missing."""
+        joined = self._joined_transaction() if self._joined else None
+        if joined is not None and not joined.has(space, key):
+            joined = None
+        if self._changes and not lasting and joined is None and (change := self._changed(space, key)) is not None:
+            return change.stored, 0 if change.stored is None else change.ends - self._elapsed()
         rows = (joined or self.store).look(GET, (space, key))
         self.marks.seen = object()
         if not rows:
-            return None
+            return None, 0
         stored, expires, self._newest = rows[0]
-        return stored if expires is None or expires > self.now() else None
+        return stored, inf if expires is None else expires - self.now()
 
     def get_many(self, space: str, keys: Iterable[str]) -> dict[str, Stored]:
         found: dict[str, Stored] = {}
         left: list[str] = []
-        joined = self._joined_transaction() if self._joined else None
+        joined = self._joined_transaction()
         for key in keys:
-            change = self._changed(space, key) if self._changes else None
-            if joined is not None and joined.has(space, key):
-                if (stored := self.get(space, key)) is not None:
-                    found[key] = stored
-            elif change is None:
+            if not (self.differs(space, key) or (joined is not None and joined.has(space, key))):
                 left.append(key)
-            elif change.stored is not None and self._elapsed() < change.ends:
-                found[key] = change.stored
+            elif (stored := self.get(space, key)) is not None:
+                found[key] = stored
         for asked in looks(space, left):
             for key, stored, expires, newest in self.store.look(*asked):
                 self._newest = newest
@@ -159,18 +160,6 @@ class ProcessCache:
                     found[key] = stored
         self.marks.seen = object()
         return found
-
-    def milliseconds_left(self, space: str, key: str) -> float:
-        """Return an entry's remaining lifetime: 0 if it does not exist, and infinity if it never expires."""
-        joined = self._written_by_caller(space, key)
-        change = None if joined else self._changed(space, key)
-        if change is not None:
-            return 0 if change.stored is None else max(change.ends - self._elapsed(), 0)
-        rows = (joined or self.store).look(GET, (space, key))
-        if not rows:
-            return 0
-        _, expires, self._newest = rows[0]
-        return inf if expires is None else max(expires - self.now(), 0)
 
     def candidates(self, space: str, glob: str) -> Iterator[str]:
         """Yield each key that matches a SQLite GLOB and may have an entry."""
@@ -233,10 +222,6 @@ class ProcessCache:
         """Return the caller's transaction, if it has cache writes."""
         transaction = writing_transaction(self.store.folder) if self._joined else None
         return None if transaction is None else self._joined.get(transaction.id)
-
-    def _written_by_caller(self, space: str, key: str) -> Joined | None:
-        joined = self._joined_transaction()
-        return joined if joined is not None and joined.has(space, key) else None
 
     def _log_time(self) -> int:
         """Return the node's log time, but no less than that of the newest entry that a read has seen."""

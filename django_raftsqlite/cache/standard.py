@@ -234,7 +234,7 @@ class StandardCache(BaseCache):
         applies = stored is not None
         if persist and applies:
             with suppress(exceptions.Error):
-                applies = local.milliseconds_left(*place) != inf
+                applies = local.entry(*place)[1] != inf
         asked: Asked = (PERSIST, place) if persist else (TOUCH, (milliseconds, *place))
         changes: dict[Key, Change] = {}
         if stored is not None and applies:

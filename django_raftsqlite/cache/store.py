@@ -35,36 +35,39 @@ class Batches(Protocol):
     def execute(self, statements: Sequence[Asked]) -> list[Answer]: ...
 
 
-class Store(Protocol):
-    """The storage of the cache's table.
+class Store:
+    """The storage of the cache's table. The defaults are those of a store without a node.
 
-    ``folder`` is the node's, or None if there is no node. ``alone``: no other machine shares the table.
-    ``wall_clock``: entries expire by `time.time()`, which a test may freeze or move in both directions.
+    ``folder`` is the node's. ``alone``: no other machine shares the table. ``wall_clock``: entries expire by
+    `time.time()`, which a test may freeze or move in both directions. Reads raise PEP 249's exceptions.
     """
 
     batches: Batches
-    folder: Path | None
-    timeout: float
-    alone: bool
-    wall_clock: bool
+    folder: Path | None = None
+    timeout = 0.0
+    alone = wall_clock = True
 
     @property
-    def closed(self) -> bool: ...
+    def closed(self) -> bool:
+        return False
 
     def look(self, sql: str, values: tuple[Any, ...]) -> list[Any]:
-        """Return the rows of a SELECT, or none if there is no table. Raises PEP 249's exceptions."""
+        """Return the rows of a SELECT, or none if there is no table."""
+        raise NotImplementedError
 
     def time(self) -> int:
-        """Return the log time as of now. Raises PEP 249's exceptions."""
+        """Return the log time as of now."""
+        return wall_time()
 
     def catch_up(self) -> None:
         """Wait until this node has all writes that this request's user has seen."""
 
     def read_barrier(self, timeout: float) -> None:
-        """Return when every write that has returned on any machine can be read. Raises PEP 249's exceptions."""
+        """Return when every write that has returned on any machine can be read."""
 
     def availability(self) -> Availability:
         """Return whether the node can write."""
+        return "leader"
 
     def on_close(self, callback: Callable[[], object]) -> None:
         """Call a function when the store is closed."""
@@ -73,22 +76,24 @@ class Store(Protocol):
         """Record a write in the user's session token, so that their next request sees it on any node."""
 
     def has_protocol(self) -> bool:
-        """Return whether the cluster uses a protocol that has the cache. Raises PEP 249's exceptions."""
+        """Return whether the cluster uses a protocol that has the cache."""
+        return True
 
     def awaits_protocol(self) -> bool:
         """Return whether the cluster is about to use the protocol that it lacks."""
+        return False
 
     def note(self, what: str, count: int = 1) -> None:
         """Add to a counter of the metrics."""
 
 
-class NodeStore:
+class NodeStore(Store):
     """The :class:`Store` on this machine's node. Reads use no Django connection, so are outside any transaction."""
 
     wall_clock = False
 
     def __init__(self, alias: str, node: Gateway) -> None:
-        self.folder: Path | None = node.config.folder
+        self.folder = node.config.folder
         self.timeout = node.config.timeout
         self.alone = node.config.closed
         self._alias = alias
@@ -97,7 +102,7 @@ class NodeStore:
         self._trouble: tuple[Any, ...] | None = None
         self._again = 0
         self._has_content = False
-        self.batches: Batches = node.batches
+        self.batches = node.batches
 
     @property
     def closed(self) -> bool:
@@ -189,16 +194,11 @@ def _at_wall_time(statements: Sequence[Asked]) -> list[Asked]:
     return [(sql.replace("raftsqlite_time()", now), values) for sql, values in statements]
 
 
-class MemoryStore:
+class MemoryStore(Store):
     """An in-memory :class:`Store` for tests, which never touches the site's cache. Any thread may use it."""
 
-    closed = False
-    folder: Path | None = None
-    timeout = 0.0
-    alone = wall_clock = True
-
     def __init__(self) -> None:
-        self.batches: Batches = self
+        self.batches = self
         self._lock = threading.Lock()
         self._connection = memory_database(wall_time)
 
@@ -225,30 +225,3 @@ class MemoryStore:
                     break
                 answers.append(Result(None, rows, self._connection.changes()))
         return answers
-
-    def time(self) -> int:
-        return wall_time()
-
-    def catch_up(self) -> None:
-        pass
-
-    def read_barrier(self, timeout: float) -> None:
-        pass
-
-    def availability(self) -> Availability:
-        return "leader"
-
-    def on_close(self, callback: Callable[[], object]) -> None:
-        pass
-
-    def wrote(self) -> None:
-        pass
-
-    def has_protocol(self) -> bool:
-        return True
-
-    def awaits_protocol(self) -> bool:
-        return False
-
-    def note(self, what: str, count: int = 1) -> None:
-        pass
