@@ -31,7 +31,7 @@ from ..sqlite.determinism.connections import SQLiteConnection
 from ..sqlite.file.copying import copy_database
 from ..sqlite.tables import load_state, read_base, read_protocol
 from . import batches, locks
-from .connections import in_tests, require_node
+from .connections import connected, in_tests, require_node
 from .files import DatabaseFile
 from .relay import Relay
 
@@ -83,9 +83,7 @@ class Gateway:
     @classmethod
     def behind(cls, connection: Any) -> Gateway:
         """Return the gateway to a Django connection's node, connecting if necessary. The settings are not reread."""
-        forking.notice()
-        connection.ensure_connection()
-        return cls(connection.connection.node)
+        return cls(connected(connection).node)
 
     @property
     def config(self) -> NodeConfig:
@@ -220,17 +218,10 @@ class Gateway:
     # ---- locks
 
     def lock(
-        self,
-        name: str,
-        *,
-        lease: float,
-        wait: float,
-        claim: bytes | None = None,
-        tell: Callable[[float], object] = lambda _renewed: None,
-        given_up: Event | None = None,
+        self, name: str, *, lease: float, wait: float, claim: bytes | None = None, given_up: Event | None = None
     ) -> locks.Held:
         """Acquire a cluster-wide lock. :func:`.locks.take` explains the arguments."""
-        return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, tell=tell, given_up=given_up)
+        return locks.take(self._node, name, lease=lease, wait=wait, claim=claim, given_up=given_up)
 
     def fenced_environment(self, held: locks.Held) -> Mapping[str, str]:
         """Return environment variables that make a child process's writes fail once the lock ``held`` is lost."""

@@ -32,6 +32,13 @@ def require_node(connection: Any) -> None:
         raise ValueError(f"database {connection.alias!r} has the ENGINE {engine!r}: it has no node")
 
 
+def connected(connection: Any) -> Any:
+    """Return the driver's connection behind a Django connection, connecting if necessary, as after a fork."""
+    forking.notice()
+    connection.ensure_connection()
+    return connection.connection
+
+
 def in_tests() -> bool:
     """Return whether Django's test environment is set up."""
     module = sys.modules.get("django.test.utils")
@@ -195,10 +202,8 @@ def knows_entry_time(connection: Any) -> bool:
     That is possible only in autocommit mode, and only if all members support the function.
     """
     require_node(connection)
-    forking.notice()
-    connection.ensure_connection()
-    alone = connection.autocommit and not connection.in_atomic_block
-    return alone and connection.connection.schema().definitions is not None
+    driver = connected(connection)
+    return connection.autocommit and not connection.in_atomic_block and driver.schema().definitions is not None
 
 
 def fences_of(connection: Any) -> tuple[Fence, ...]:
@@ -227,9 +232,7 @@ def check_at_commit(connection: Any, held: Held) -> None:
 @contextmanager
 def fenced(connection: Any, held: Held) -> Iterator[None]:
     """Make the connection's writes within the ``with`` block commit only if the lock ``held`` is still held."""
-    forking.notice()
-    connection.ensure_connection()
-    driver = connection.connection
+    driver = connected(connection)
     before, driver.fences = driver.fences, (held.fence,)
     try:
         yield
@@ -240,9 +243,7 @@ def fenced(connection: Any, held: Held) -> Iterator[None]:
 @contextmanager
 def serializable(connection: Any) -> Iterator[None]:
     """Make the transactions that begin within the ``with`` block serializable, whatever the alias's level is."""
-    forking.notice()
-    connection.ensure_connection()
-    driver = connection.connection
+    driver = connected(connection)
     if not has_node(connection) or not driver.read_committed:
         yield
         return

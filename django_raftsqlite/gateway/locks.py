@@ -11,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import NoReturn
 
 from ..common.clock import boottime, monotonic
@@ -69,20 +70,18 @@ class Held:
 
     No other owner can get the lock within ``lease`` seconds after ``renewed``, a :func:`boottime` value. ``renewed``
     is the time at which the latest successful renewal was sent. If a long transaction blocks renewals, :meth:`check`
-    can also advance ``renewed``, because the lease does not run down meanwhile. ``tell(renewed)`` is called after
-    each change.
+    can also advance ``renewed``, because the lease does not run down meanwhile. The holder may set ``tell``,
+    which gets each new value.
     """
 
-    def __init__(
-        self, node: Node, request: LockRequest, token: int, renewed: float, tell: Callable[[float], object]
-    ) -> None:
+    def __init__(self, node: Node, request: LockRequest, token: int, renewed: float) -> None:
         self.fence = Fence(request.name, token)
         self.lease = request.lease / 1000
         self.renewed = renewed
         self.lost: str | None = None
         self._node = node
         self.renewal = request._replace(act=LockAction.RENEW)
-        self.tell = tell
+        self.tell: Callable[[float], object] = lambda _renewed: None
         self._over = Event()
         self._release_later = False
         self._checker: threading.Thread | None = None
@@ -195,19 +194,12 @@ class Held:
 
 
 def take(
-    node: Node,
-    name: str,
-    *,
-    lease: float,
-    wait: float,
-    claim: bytes | None = None,
-    tell: Callable[[float], object] = lambda _renewed: None,
-    given_up: Event | None = None,
+    node: Node, name: str, *, lease: float, wait: float, claim: bytes | None = None, given_up: Event | None = None
 ) -> Held:
     """Acquire the lock ``name``, waiting up to ``wait`` seconds. Waiters get the lock in order of arrival.
 
-    Setting ``given_up`` cancels the wait. :class:`Held` explains ``lease`` and ``tell``, and :meth:`Held.release`
-    explains ``claim``. Raise LockTimeout if the lock stays taken, or the errors of :meth:`Node.request_lock`.
+    Setting ``given_up`` cancels the wait. :class:`Held` explains ``lease``, and :meth:`Held.release` explains
+    ``claim``. Raise LockTimeout if the lock stays taken, or the errors of :meth:`Node.request_lock`.
     """
     thread = " ".join(threading.current_thread().name.split())
     who = f"process {os.getpid()} of {node.config.address}, {thread}"[:MAX_NAME_LENGTH]
@@ -230,7 +222,7 @@ def take(
                 asked_again = True  # The grant was delayed by a long statement, and may have expired since.
                 continue
             if token:
-                return Held(node, request, token, sent, tell)
+                return Held(node, request, token, sent)
             if not line.wait():
                 raise LockTimeout(f"the lock {name!r} is not free: {holder} has it, or is next in line")
     except BaseException as error:
@@ -278,6 +270,7 @@ _waiters = _Waiters()
 os.register_at_fork(after_in_child=_waiters.forget)
 
 
+@dataclass(eq=False)
 class _Line:
     """A waiter's place in a lock's queue. It is read from this node's file, which costs the cluster nothing.
 
@@ -285,13 +278,12 @@ class _Line:
     first waiter of a process polls the file. The others sleep until they are first, or until a request may be due.
     """
 
-    def __init__(self, node: Node, request: LockRequest, deadline: float, given_up: Event) -> None:
-        self._node = node
-        self._request = request
-        self._deadline = deadline
-        self._given_up = given_up
-        self._ahead: Claim | None = None
-        self._overdue = 0.0  # when the owner ahead will be late with its renewal
+    _node: Node
+    _request: LockRequest
+    _deadline: float
+    _given_up: Event
+    _ahead: Claim | None = None
+    _overdue = 0.0  # when the owner ahead will be late with its renewal
 
     @property
     def left(self) -> float:

@@ -127,7 +127,7 @@ class CommandRunner:
             while not self.stopped:
                 left = max(deadline - monotonic(), 0.0)
                 try:
-                    return self._node.lock(self._name, lease=self._lease, wait=left, tell=self._send_renewal)
+                    return self._node.lock(self._name, lease=self._lease, wait=left)
                 except (LockTimeout, NotSupportedError) as error:
                     raise CommandError(str(error), returncode=1) from error
                 except Error as error:
@@ -153,6 +153,7 @@ class CommandRunner:
         deadline = boottime() + held.lease
         while held.lost is None and held.renewed + held.lease / RENEWALS < boottime() < deadline and not self.stopped:
             time.sleep(POLL_SECONDS)
+        held.tell = self._send_renewal
         read, write = os.pipe()
         try:
             with self._mutex:

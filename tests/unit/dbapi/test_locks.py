@@ -103,7 +103,8 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
     """A transaction has the write lease, so nobody else can take the lock either."""
     monkeypatch.setattr(locks, "MAX_STEP_MS", 10)
     told: queue.Queue[float] = queue.Queue()
-    held = take(node, "a", lease=0.2, wait=0, tell=told.put)
+    held = take(node, "a", lease=0.2, wait=0)
+    held.tell = told.put
 
     def locked(_request: LockRequest, **_options: Any) -> tuple[int, str]:
         raise LeaseTimeout("database is locked")
@@ -119,7 +120,8 @@ def test_a_lock_that_cannot_be_renewed_is_held_while_the_log_stands_still(
 def test_renewals_tell_when_they_were_sent(node: DirectNode) -> None:
     told: list[float] = []
     renewed = threading.Event()
-    held = take(node, "a", lease=0.03, wait=0, tell=lambda when: (told.append(when), renewed.set()))
+    held = take(node, "a", lease=0.03, wait=0)
+    held.tell = lambda when: (told.append(when), renewed.set())
     assert renewed.wait(10)
     held.release()
     held._thread.join(10)

@@ -177,7 +177,7 @@ def test_a_lock_that_was_granted_late_is_renewed_before_the_command_starts(
     """The request waited behind a long transaction, and a lease counts from when its request was sent."""
     monkeypatch.setattr(
         "django_raftsqlite.gateway.locks.Held",
-        lambda node, wish, token, sent, tell: only.Held(node, wish, token, sent - 60, tell),
+        lambda node, wish, token, sent: only.Held(node, wish, token, sent - 60),
     )
     assert run("only", "slow", "--", "sh", "-c", "exit 7")[0] == 7
 
