@@ -1,4 +1,4 @@
-"""``manage.py raft only NAME -- COMMAND`` runs a command on one machine, and on another if that one is lost."""
+"""Runs a command under a cluster-wide lock, for ``manage.py raft only`` and ``raft once``."""
 
 from __future__ import annotations
 
@@ -9,88 +9,24 @@ import subprocess
 import sys
 import threading
 import time
-from argparse import ArgumentParser
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any
 
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import CommandError
 
 from django_raftsqlite.common.clock import boottime, monotonic
 from django_raftsqlite.exceptions import Error, LockTimeout, NotSupportedError
-from django_raftsqlite.gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, Gateway, NodeConfig
+from django_raftsqlite.gateway import Gateway
 from django_raftsqlite.gateway.locks import RENEWALS, Held
-from django_raftsqlite.locks import SHORTEST_LEASE
 
 from .leased import FORWARDED, POLL_SECONDS
 
 GUARD = Path(__file__).with_name("leased.py")
-LEASE_SECONDS = 30.0
 PAUSE_SECONDS = 1.0
 """The pause before the lock is requested again, after it was lost or the cluster did not answer."""
 FOR_EVER_SECONDS = 10 * 365 * 86400.0
-
-
-def add_verb(verbs: Any) -> ArgumentParser:
-    only = verbs.add_parser(
-        "only",
-        help="run a command on one machine of the cluster at a time: start this on all of them. It exits with the "
-        "command's exit status; if its machine is lost, another one runs the command",
-        usage="manage.py raft only NAME [--lease SECONDS] [--database ALIAS] -- COMMAND ...",
-    )
-    add_arguments(only)
-    return only
-
-
-def add_arguments(parser: ArgumentParser) -> None:
-    """Add the arguments that ``raft only`` and ``raft once`` share."""
-    parser.add_argument("name", metavar="NAME", help="the name of the lock; `raft locks` shows who has it")
-    parser.add_argument("command", nargs="+", metavar="COMMAND", help="the command and its arguments, after --")
-    parser.add_argument(
-        "--lease",
-        type=float,
-        default=LEASE_SECONDS,
-        metavar="SECONDS",
-        help=f"another machine takes over about 1.5 leases after one is lost; default: {LEASE_SECONDS:g}",
-    )
-
-
-def make_runner(
-    command: BaseCommand, config: NodeConfig, options: Mapping[str, Any], *, verbose: bool
-) -> CommandRunner:
-    """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
-    if sys.platform != "linux":
-        raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
-    if not 1 <= len(options["name"]) <= MAX_NAME_LENGTH or not options["name"].isprintable():
-        raise CommandError(f"NAME must have 1 to {MAX_NAME_LENGTH} characters, all of them printable")
-    check_lease(options["lease"])
-    return CommandRunner(
-        Gateway.open(config), options["name"], options["lease"], command.stderr.write, verbose=verbose
-    )
-
-
-def check_lease(lease: float) -> None:
-    """Raises CommandError for a ``--lease`` that is out of range."""
-    if not SHORTEST_LEASE <= lease <= MAX_LEASE_MS / 1000:
-        raise CommandError(f"--lease must be {SHORTEST_LEASE:g} to {MAX_LEASE_MS // 1000} seconds")
-
-
-def run(command: BaseCommand, config: NodeConfig, options: Mapping[str, Any]) -> int:
-    """Run the command when this machine has the lock, and return its exit status. Raises CommandError."""
-    runner = make_runner(command, config, options, verbose=options["verbosity"] >= 1)
-    while True:
-        held = runner.wait()
-        if held is None:
-            return runner.stop_status
-        try:
-            status = runner.run(held, options["command"])
-        finally:
-            held.release()
-        if status is not None:
-            return status
-        time.sleep(PAUSE_SECONDS)
 
 
 class CommandRunner:

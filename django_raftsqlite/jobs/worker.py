@@ -8,8 +8,7 @@ import random
 import re
 import time
 import uuid
-from argparse import ArgumentParser
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
@@ -17,9 +16,7 @@ from math import inf
 from traceback import format_exception, walk_tb
 from typing import TYPE_CHECKING, Any
 
-from django.apps import apps
 from django.core.cache import close_caches
-from django.core.management.base import CommandError
 from django.db import OperationalError, close_old_connections, connections
 from django.db.models import Q
 from django.db.transaction import TransactionManagementError
@@ -33,9 +30,7 @@ from ..gateway.connections import serializable
 from ..gateway.keeper import Keeper
 from ..locks import Held
 from ..retrying import retry
-from .only import check_lease
 from .pacing import is_due, make_due
-from .signals import WorkerSignals
 
 if TYPE_CHECKING:
     from django_tasks_db.models import DBTaskResult, DBTaskResultQuerySet
@@ -50,7 +45,6 @@ PAUSE = 0.02, 0.1
 """The range of the random pause between two polls, in seconds, so that workers do not all poll at once."""
 LONGEST_PAUSE_SECONDS = 1.0
 """The limit of the pause, which grows while the machine's other workers poll the same queues."""
-ATTEMPTS = 5
 LOST = " was lost while it ran this task."
 """Ends a line for each attempt that counts. An unfinished task keeps these lines in its ``traceback``."""
 TRACEBACK_END = 100_000
@@ -68,90 +62,6 @@ class WorkerLost(Exception):
 _WORKER_LOST = "django_raftsqlite.jobs.worker.WorkerLost"  # stored in the rows of tasks
 _UNFINISHED = Q(status__in=["READY", "RUNNING"]) | Q(status="FAILED", exception_class_path=_WORKER_LOST)
 """Tasks for which no worker has stored a result."""
-
-
-def add_verb(verbs: Any) -> ArgumentParser:
-    worker: ArgumentParser = verbs.add_parser(
-        "worker",
-        help="run the tasks of django-tasks-db, including those left by a worker that was lost",
-    )
-    worker.add_argument(
-        "--queue",
-        "--queue-name",
-        action="append",
-        metavar="NAMES",
-        help="only tasks of these queues, separated by commas; may be repeated; default: *, which is all",
-    )
-    worker.add_argument("--exclude-queues", action="append", metavar="NAMES", help="skip the tasks of these queues")
-    worker.add_argument(
-        "--attempts",
-        type=int,
-        default=ATTEMPTS,
-        metavar="N",
-        help=f"fail a task when this many workers have died while they ran it; default: {ATTEMPTS}",
-    )
-    worker.add_argument("--backend", default="default", metavar="ALIAS", help="a key of TASKS; default: default")
-    worker.add_argument(
-        "--lease",
-        type=float,
-        default=10.0,
-        metavar="SECONDS",
-        help="a lost worker's task runs again after about three leases; default: 10",
-    )
-    worker.add_argument("--batch", action="store_true", help="exit when no task is ready")
-    worker.add_argument("--max-tasks", type=int, metavar="NUMBER", help="exit after this many tasks")
-    return worker
-
-
-def run(options: Mapping[str, Any]) -> None:
-    """Run tasks until a signal comes. Raises CommandError."""
-    check_lease(options["lease"])
-    if options["max_tasks"] is not None and options["max_tasks"] < 1:
-        raise CommandError("--max-tasks must be at least 1")
-    if options["attempts"] < 1:
-        raise CommandError("--attempts must be at least 1")
-    if not apps.is_installed("django_tasks_db"):
-        raise CommandError(
-            'raft worker needs django-tasks-db: run `pip install django-tasks-db`, add "django_tasks_db" to '
-            "INSTALLED_APPS, and set TASKS as in docs/jobs.md"
-        )
-    from django_tasks_db import DatabaseBackend  # noqa: PLC0415 - an extra, for this command alone
-    from django_tasks_db.compat import task_backends  # noqa: PLC0415
-
-    backend = options["backend"]
-    if backend not in task_backends.settings or not isinstance(task_backends[backend], DatabaseBackend):
-        raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "django_tasks_db.DatabaseBackend"')
-    known = task_backends[backend].queues
-    queues = _queue_names("--queue", options["queue"], known, backend)
-    excluded = _queue_names("--exclude-queues", options["exclude_queues"], known, backend)
-    if "*" in excluded:
-        raise CommandError("--exclude-queues * would leave no queue: name the queues to leave out")
-    signals = WorkerSignals()
-    try:
-        Worker(
-            options["database"],
-            backend,
-            () if "*" in queues else queues,
-            excluded=excluded,
-            attempts=options["attempts"],
-            lease=options["lease"],
-            batch=options["batch"],
-            most=options["max_tasks"],
-            stopped=signals.within,
-        ).run()
-    finally:
-        signals.restore()
-
-
-def _queue_names(option: str, given: Sequence[str] | None, known: Collection[str], backend: str) -> list[str]:
-    """Split an option's values at commas. Raises CommandError for a name that no task can have."""
-    names = [name.strip() for text in given or () for name in ([text] if text in known else text.split(","))]
-    for name in names:
-        if known and name != "*" and name not in known:  # an empty QUEUES allows any name
-            raise CommandError(
-                f'{option}: there is no queue {name!r}. TASKS["{backend}"]["QUEUES"] has {", ".join(sorted(known))}.'
-            )
-    return names
 
 
 @dataclass(eq=False)

@@ -7,16 +7,180 @@ and the table ``raftsqlite_run`` records each name's last run.
 
 from __future__ import annotations
 
+import re
+import secrets
+import socket
 import sys
+import time
+from argparse import ArgumentTypeError
+from typing import NamedTuple
 
-from ...jobs import once
+from django.core.management.base import CommandError
+from django.db import connections
+
+from ...common.clock import monotonic
+from ...common.wording import seconds
+from ...errors import CommitOutcomeUnknown, LeaseTimeout, LockLost, TransactionConflict, Unavailable
+from ...gateway import ENTRY_TIME, OwnTable
+from ...gateway.connections import serializable
+from ...jobs.only import PAUSE_SECONDS
+from ...locks import Held
 from ..arguments import Verbs, add_database
 from ..context import Context
+from .only import add_arguments, make_runner
+
+TABLE = "raftsqlite_run"
+_TABLE = OwnTable(
+    TABLE,
+    f"""
+CREATE TABLE {TABLE}(
+    name TEXT PRIMARY KEY,
+    run TEXT NOT NULL,
+    attempt INTEGER NOT NULL,
+    machine TEXT NOT NULL,
+    log_time INTEGER NOT NULL,
+    started REAL NOT NULL,
+    ended REAL,
+    status INTEGER
+) STRICT
+""",
+)
+_UNITS = {"minute": 60.0, "hour": 3600.0, "day": 86400.0, "week": 604800.0}
+ATTEMPTS = 3
+RECORD_TIMEOUT_SECONDS = 60.0
+"""Seconds to keep trying to record a run."""
+
+
+class Run(NamedTuple):
+    """The latest run. ``log_time`` (ms) is when it began, ``started`` and ``ended`` are Unix time by its machine."""
+
+    run: str
+    attempt: int
+    machine: str
+    log_time: int
+    started: float
+    ended: float | None
+    status: int | None
+
+    def elapsed(self, log_time: int, now: float) -> float:
+        """Return the seconds since the run began, by the log's time or the clock, whichever gives more.
+
+        The log's time stands still while the cluster is down. A clock may be wrong, but seldom by half a period.
+        """
+        return max((log_time - self.log_time) / 1000, now - self.started)
 
 
 def add(verbs: Verbs) -> None:
-    add_database(once.add_verb(verbs))
+    once = verbs.add_parser(
+        "once",
+        help="run a command on one machine of the cluster in each period: start this from the cron of all of them, "
+        "at the same time. The others wait for it to finish, and exit with status 0",
+        usage="manage.py raft once NAME --every PERIOD [--attempts N] [--lease SECONDS] [--database ALIAS] "
+        "-- COMMAND ...",
+    )
+    add_arguments(once)
+    once.add_argument(
+        "--every",
+        type=_period,
+        required=True,
+        metavar="PERIOD",
+        help="minute, hour, day, week, or a multiple such as 15minutes; runs are at least half a period apart",
+    )
+    once.add_argument(
+        "--attempts",
+        type=int,
+        default=ATTEMPTS,
+        metavar="N",
+        help="how many times to start the command in one period if its machine is lost or shut down; a failed "
+        f"command is not retried; default: {ATTEMPTS}",
+    )
+    add_database(once)
+
+
+def _period(text: str) -> float:
+    found = re.fullmatch(r"(\d{0,6})\s*(minute|hour|day|week)s?", text)
+    if found is None or found[1].strip("0") == "" != found[1]:
+        raise ArgumentTypeError(f"{text!r} is not minute, hour, day, week, or a multiple such as 15minutes")
+    return int(found[1] or 1) * _UNITS[found[2]]
 
 
 def run(context: Context) -> None:
-    sys.exit(once.run(context.command, context.config, {**context.options, "database": context.alias}))
+    sys.exit(_run_if_due(context))
+
+
+def _run_if_due(context: Context) -> int:
+    """Run the command if it is due, and return its exit status. Raises CommandError."""
+    options, alias, tell = context.options, context.alias, context.command.stderr.write
+    name = options["name"]
+    if options["attempts"] < 1:
+        raise CommandError("--attempts must be at least 1")
+    verbose = options["verbosity"] >= 2  # cron mails all output
+    runner = make_runner(context, verbose=verbose)
+    began = monotonic()
+    lock = runner.wait(options["every"])
+    if lock is None:
+        return runner.stop_status
+    try:
+        held = Held(lock, alias)
+        waited = monotonic() - began
+        before, log_time = _latest_run(alias, name)
+        attempt = 1
+        if before is not None:
+            elapsed = before.elapsed(log_time - int(waited * 1000), time.time() - waited)
+            died = before.ended is None and before.attempt < options["attempts"]
+            if elapsed < options["every"] / 2 and not died:
+                if verbose or before.ended is None:
+                    tell(f"{name}: nothing to do: {_describe(before)}")
+                return 0
+            attempt = before.attempt + 1 if elapsed < options["every"] / 2 else 1
+            if elapsed > 1.75 * options["every"]:
+                tell(f"{name}: a run was missed: {_describe(before)}")
+        this = Run(secrets.token_hex(8), attempt, socket.gethostname(), log_time, time.time(), None, None)
+        _record(held, alias, name, this)
+        status = runner.run(lock, options["command"])
+        if status is None:
+            raise CommandError(
+                f"{name}: the lock was lost, so another machine may run the command again", returncode=1
+            )
+        if not (runner.stopped and status):  # a run that a shutdown cut short is unfinished, as after a crash
+            _record(held, alias, name, this._replace(ended=time.time(), status=status))
+        return status
+    except LockLost as error:
+        raise CommandError(str(error), returncode=1) from error
+    finally:
+        lock.release()
+
+
+def _describe(run: Run) -> str:
+    how = "did not finish" if run.ended is None else f"ended with exit status {run.status}"
+    return f"the last run started {seconds(max(time.time() - run.started, 0.0))} ago on {run.machine} and {how}"
+
+
+def _latest_run(alias: str, name: str) -> tuple[Run | None, int]:
+    """Return the latest run, and the time of the newest log entry, which gave this process the lock."""
+    with connections[alias].cursor() as cursor:
+        ((log_time,),) = cursor.execute(f"SELECT {ENTRY_TIME}").fetchall()
+        if not _TABLE.exists(cursor):
+            return None, log_time
+        rows = cursor.execute(
+            f"SELECT run, attempt, machine, log_time, started, ended, status FROM {TABLE} WHERE name = %s", [name]
+        ).fetchall()
+    return (Run(*rows[0]) if rows else None), log_time
+
+
+def _record(held: Held, alias: str, name: str, run: Run) -> None:
+    """Record a run. The write is idempotent, so it is repeated until it succeeds or the lock is lost."""
+    give_up = monotonic() + RECORD_TIMEOUT_SECONDS
+    while True:
+        try:
+            with serializable(connections[alias]), held.atomic(), connections[alias].cursor() as cursor:
+                if not _TABLE.exists(cursor):
+                    _TABLE.create(cursor)
+                cursor.execute(
+                    f"INSERT OR REPLACE INTO {TABLE} VALUES (%s, %s, %s, %s, %s, %s, %s, %s)", [name, *run]
+                )
+            return
+        except (CommitOutcomeUnknown, LeaseTimeout, TransactionConflict, Unavailable) as error:
+            if monotonic() > give_up:
+                raise CommandError(f"{name}: the run could not be recorded: {error}", returncode=1) from error
+            time.sleep(PAUSE_SECONDS)

@@ -15,15 +15,70 @@ lock.
 from __future__ import annotations
 
 import sys
+import time
+from argparse import ArgumentParser
 
-from ...jobs import only
+from django.core.management.base import CommandError
+
+from ...gateway import MAX_LEASE_MS, MAX_NAME_LENGTH, Gateway
+from ...jobs.only import PAUSE_SECONDS, CommandRunner
+from ...locks import SHORTEST_LEASE
 from ..arguments import Verbs, add_database
 from ..context import Context
 
+LEASE_SECONDS = 30.0
+
 
 def add(verbs: Verbs) -> None:
-    add_database(only.add_verb(verbs))
+    only = verbs.add_parser(
+        "only",
+        help="run a command on one machine of the cluster at a time: start this on all of them. It exits with the "
+        "command's exit status; if its machine is lost, another one runs the command",
+        usage="manage.py raft only NAME [--lease SECONDS] [--database ALIAS] -- COMMAND ...",
+    )
+    add_arguments(only)
+    add_database(only)
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the arguments that ``raft only`` and ``raft once`` share."""
+    parser.add_argument("name", metavar="NAME", help="the name of the lock; `raft locks` shows who has it")
+    parser.add_argument("command", nargs="+", metavar="COMMAND", help="the command and its arguments, after --")
+    parser.add_argument(
+        "--lease",
+        type=float,
+        default=LEASE_SECONDS,
+        metavar="SECONDS",
+        help=f"another machine takes over about 1.5 leases after one is lost; default: {LEASE_SECONDS:g}",
+    )
+
+
+def make_runner(context: Context, *, verbose: bool) -> CommandRunner:
+    """Return the runner for the command. Raises CommandError for bad arguments, and where this is not Linux."""
+    config, name, lease = context.config, context.options["name"], context.options["lease"]
+    if sys.platform != "linux":
+        raise CommandError("`raft only` and `raft once` need Linux: on this system, run the command without them")
+    if not 1 <= len(name) <= MAX_NAME_LENGTH or not name.isprintable():
+        raise CommandError(f"NAME must have 1 to {MAX_NAME_LENGTH} characters, all of them printable")
+    check_lease(lease)
+    return CommandRunner(Gateway.open(config), name, lease, context.command.stderr.write, verbose=verbose)
+
+
+def check_lease(lease: float) -> None:
+    """Raises CommandError for a ``--lease`` that is out of range."""
+    if not SHORTEST_LEASE <= lease <= MAX_LEASE_MS / 1000:
+        raise CommandError(f"--lease must be {SHORTEST_LEASE:g} to {MAX_LEASE_MS // 1000} seconds")
 
 
 def run(context: Context) -> None:
-    sys.exit(only.run(context.command, context.config, {**context.options, "database": context.alias}))
+    """Run the command when this machine has the lock, and exit with its status. Raises CommandError."""
+    runner = make_runner(context, verbose=context.options["verbosity"] >= 1)
+    while (held := runner.wait()) is not None:
+        try:
+            status = runner.run(held, context.options["command"])
+        finally:
+            held.release()
+        if status is not None:
+            sys.exit(status)
+        time.sleep(PAUSE_SECONDS)
+    sys.exit(runner.stop_status)

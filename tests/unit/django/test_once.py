@@ -16,9 +16,10 @@ from django.db import connection
 
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.gateway import gateway, locks
-from django_raftsqlite.jobs import once, only
+from django_raftsqlite.jobs import only
 from django_raftsqlite.jobs.leased import FORWARDED
-from django_raftsqlite.jobs.once import TABLE
+from django_raftsqlite.management.verbs import once
+from django_raftsqlite.management.verbs.once import TABLE
 from tests.support.nodes import eventually
 
 pytestmark = pytest.mark.usefixtures("database")
