@@ -97,7 +97,7 @@ def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Ro
 
     cursor = overlay.cursor()
     cursor.exec_trace = describe
-    overlay.authorizer = Rules()
+    overlay.authorizer = Rules(write=planned.sql)
     try:
         for _ in encode_rows(names, declared, cursor.execute(planned.sql, planned.values or None), options, room):
             pass

@@ -63,17 +63,21 @@ class Rules:
     """SQLite's authorizer for one statement (https://sqlite.org/c3ref/set_authorizer.html).
 
     ``refusal`` describes a forbidden action, or is None. The ``hidden`` columns read as NULL, and ``wanted`` names
-    one that the statement has asked for.
+    one that the statement has asked for. If the text of a ``write`` is given, the package's own triggers may do
+    anything. SQLite reports a common table expression as it reports a trigger, so the text must use no such name.
     """
 
-    def __init__(self, hidden: Hidden = NOTHING) -> None:
+    def __init__(self, hidden: Hidden = NOTHING, write: str | None = None) -> None:
         self._hidden = hidden
+        self._trusted = () if write is None or any(prefix in write.lower() for prefix in OURS) else OURS
         self.wanted: str | None = None
         self.refusal: str | None = None
 
     def __call__(
-        self, action: int, first: str | None, second: str | None, schema: str | None, _within: str | None
+        self, action: int, first: str | None, second: str | None, schema: str | None, within: str | None
     ) -> int:
+        if within is not None and within.startswith(self._trusted):
+            return apsw.SQLITE_OK
         if self.refusal is None:
             self.refusal = _fault(action, (first or "").lower(), second, schema)
         if self.refusal is not None:
@@ -213,7 +217,7 @@ STEPS = 1_000_000
 
 
 def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) -> Checked:
-    rules = Rules(hidden)
+    rules = Rules(hidden, sql)
     try:
         check_text(sql)
         refuse_implicit_joins(sql, hidden)

@@ -14,6 +14,7 @@ from uuid import UUID
 
 import apsw
 import pytest
+from django.contrib.postgres.indexes import GinIndex
 from django.core.management import CommandError, call_command
 from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, router, transaction
 from django.db.migrations.autodetector import MigrationAutodetector
@@ -25,10 +26,12 @@ from shop.models import Product
 from django_raftsqlite import changes
 from django_raftsqlite.changes import Unwatch, Watch, follow
 from django_raftsqlite.gateway import gateway
+from django_raftsqlite.http.api import Api
 from django_raftsqlite.metrics import exposition
 from django_raftsqlite.migrating import watches
 from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.replay.inserts import Inserts
+from tests.support.http_client import Client
 from tests.support.projects import block, command
 from tests.support.seeds import choose_seed
 
@@ -125,6 +128,26 @@ def test_transactions_on_a_watched_table_run_side_by_side_and_report_in_commit_o
         row.objects.filter(pk=2).delete()
     first, *rest = news(row)
     assert (first, sorted(rest)) == (("insert", late), [("delete", 2), ("insert", early), ("update", 1)])
+
+
+@pytest.mark.slow
+def test_the_http_api_writes_through_our_triggers_and_no_client_passes_for_one(state):
+    index = migrations.AddIndex("row", GinIndex(fields=["doc"], name="by_doc"))
+    state = migrate(state, migrations.AddField("row", "doc", models.JSONField(null=True)), index)
+    row, client = state.apps.get_model("place.Row"), Client(Api("default", gateway("default").config))
+    news(row)
+    named = "raftsqlite_changes_on_insert_place_row"
+    insert, update, large, posing = client.execute(
+        "INSERT INTO place_row (owner_id) VALUES (1)",
+        "UPDATE place_row SET doc = '[5]' WHERE id = 1",
+        "UPDATE place_row SET name = zeroblob(1e8)",
+        f"WITH {named} AS (SELECT count(*) FROM dbstat) UPDATE place_row SET name = (SELECT * FROM {named})",
+    )
+    assert insert == update == {"last_insert_id": 3, "rows_affected": 1}
+    assert "may have 64 MiB" in large["error"] and "not available" in posing["error"]
+    assert news(row) == [("insert", 3), ("update", 1)]
+    assert row.objects.get(doc__contains=[5]).pk == 1
+    migrate(state, migrations.RemoveIndex("row", "by_doc"))
 
 
 def test_a_watched_table_keeps_its_direct_writes(row):
