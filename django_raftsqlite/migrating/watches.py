@@ -38,7 +38,10 @@ NEWEST = f"(SELECT ifnull(max(id), 0) FROM {CHANGES})"
 EXISTS = f"SELECT 1 FROM pragma_table_info('{WATCHED}') LIMIT 1"
 _PROTOCOL = "SELECT ifnull(max(version), 1) FROM _raftsqlite_protocol"
 _TRIGGERS = f"sqlite_schema WHERE type = 'trigger' AND name GLOB '{CHANGES}_on_*'"
-_TRIGGERS_OF = f"SELECT name, sql FROM {_TRIGGERS} AND tbl_name = ? COLLATE NOCASE"
+_TRIGGERS_OF = f"SELECT name, sql FROM {_TRIGGERS} AND tbl_name = ?1 COLLATE NOCASE"
+_FIRING_FIRST = f"""{_TRIGGERS_OF} AND rowid > (SELECT ifnull(max(rowid), 0) FROM sqlite_schema
+    WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND {service_tables.NOT_DERIVED})"""
+"""Ours that are newer than the project's triggers. The newest fires first, and `RAISE(IGNORE)` skips the rest."""
 _DEFINITION = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND rootpage AND name = ?1 COLLATE NOCASE"
 _COLUMNS = "SELECT name FROM pragma_table_info(?1)"
 _FOREIGN_KEYS = f"""{_COLUMNS} WHERE name GLOB '*_id' OR name IN (SELECT "from" FROM pragma_foreign_key_list(?1))"""
@@ -91,7 +94,7 @@ def require(editor: Any, model: Any) -> str:
         advice = f'Add Watch("{owner._meta.label}") to a new migration, and run migrate.'
         raise ProgrammingError(f"follow(): the table {table_of(owner)} is not watched. {advice}")
     is_known = look_up(f"SELECT 1 FROM {WATCHED} WHERE name = ?1 AND definition = ({_DEFINITION})", table)
-    if not (is_known and fits(editor, model) and dict(look_up(_TRIGGERS_OF, table)) == _triggers(editor, table)):
+    if not (is_known and fits(editor, model) and dict(look_up(_FIRING_FIRST, table)) == _triggers(editor, table)):
         add_watch(editor, model)
     return table
 
@@ -117,7 +120,7 @@ def update_watches(editor: Any, *, final: bool = False) -> None:
         moved = look_up(f"SELECT lower(tbl_name), 1 FROM {_TRIGGERS}")  # triggers move with a renamed table
         for table in sorted({*known, *dict(moved)}):
             if found := look_up(_DEFINITION, table):
-                stored, wanted = dict(look_up(_TRIGGERS_OF, table)), _triggers(editor, table)
+                stored, wanted = dict(look_up(_FIRING_FIRST, table)), _triggers(editor, table)
                 if (reloads := known.get(table) != found[0][0] or stored.keys() != wanted.keys()) or stored != wanted:
                     _drop_triggers(editor, table)
                     stale.append((table, found[0][0], wanted, reloads))

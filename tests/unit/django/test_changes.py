@@ -305,6 +305,15 @@ def test_a_consumer_repairs_its_watch_after_raw_sql_and_reloads(row, statement):
     assert news(row) == [("update", 1)]
 
 
+@BOTH
+def test_a_later_trigger_of_the_project_hides_no_change(row):
+    sql("CREATE TRIGGER place_stop AFTER UPDATE ON place_row BEGIN SELECT RAISE(IGNORE); END")
+    sql("UPDATE place_row SET name = 'b' WHERE id = 1")
+    assert news(row) == ["missed"]
+    sql("UPDATE place_row SET name = 'c' WHERE id = 1")
+    assert news(row) == [("update", 1)]
+
+
 def test_an_unwatched_table_is_not_followed_silently(state, row):
     migrate(state, Unwatch("Row"))
     with pytest.raises(ProgrammingError, match=r'Add Watch\("place.Row"\)'):
