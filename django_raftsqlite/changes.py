@@ -227,7 +227,10 @@ class _Consumer:
     def _read(self) -> tuple[Batch, _Position, _Position]:
         """Return the next batch, and the positions before and after it, from one snapshot of this node's file."""
         editor = connections[self._using].schema_editor()
+        has_links = any(column is not target for column, _, target in self._routes)
         with reads("local", using=self._using):
+            # A position that has passed links without their ends is not valid.
+            tables = self._tables + " with ends" * (has_links and watches.records_ends(editor))
             names = {watches.require(editor, model): table for table, model in self._models.items()}
         reader: Any
         among = f"IN ({', '.join('?' * len(names))})"
@@ -236,7 +239,7 @@ class _Consumer:
             stored = reader.execute(f"SELECT tables, lineage, id FROM {POSITIONS} WHERE name = ?", (self._name,))
             done = _Position(*(stored.get or ()))
             oldest, last = reader.execute(f"SELECT (SELECT ifnull(min(id), 1) FROM {CHANGES}), {NEWEST}").get
-            newest = _Position(self._tables, Gateway.lineage(reader).hex(), last)
+            newest = _Position(tables, Gateway.lineage(reader).hex(), last)
             if done[:2] != newest[:2] or not max(since, oldest - 1) <= done.id <= last:
                 return Batch([], missed=True), done, newest
             query = f"SELECT * FROM {CHANGES} WHERE id > ? AND tbl_name {among} ORDER BY id LIMIT {self._most_rows}"

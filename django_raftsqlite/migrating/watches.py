@@ -62,6 +62,11 @@ def fits(editor: Any, model: Any) -> bool:
     return [*map(folded, _key_of(editor, table_of(model)))] == key
 
 
+def records_ends(editor: Any) -> bool:
+    """Return whether triggers are made to record foreign keys, and to compare all columns. 0.9.0 did neither."""
+    return bool(editor.look_up(_PROTOCOL)[0][0] >= COMPARING_WATCHES_SINCE)
+
+
 def add_watch(editor: Any, model: Any) -> None:
     """Watch a model's table. Raises NotSupportedError."""
     if editor.look_up(_PROTOCOL)[0][0] < CHANGE_FEED_SINCE:
@@ -182,7 +187,7 @@ def _triggers(editor: Any, table: str) -> dict[str, str]:
         return f"INSERT INTO {CHANGES} VALUES ({change});"
 
     key, ends = _key_of(editor, table), editor.look_up(_FOREIGN_KEYS, table)
-    compares = editor.look_up(_PROTOCOL)[0][0] >= COMPARING_WATCHES_SINCE
+    compares = records_ends(editor)
     old, new = ([f"{row}.{quoted(name)}" for (name,) in editor.look_up(_COLUMNS, table)] for row in ("old", "new"))
     differs = " OR ".join(  # of whole rows, since a long OR would be too deep; only their types tell 1 from 1.0
         f"({', '.join(map(form.format, old))}) IS NOT ({', '.join(map(form.format, new))})"

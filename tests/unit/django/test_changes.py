@@ -499,16 +499,16 @@ def test_a_link_of_a_through_model_names_its_former_and_its_present_end(linked):
         assert (own, sorted(others)) == (("place_link", 1, operation), [("place_row", n, "update") for n in ends])
 
 
-def test_a_watch_is_mended_without_a_reload_once_all_members_are_upgraded(linked, monkeypatch):
+def test_only_a_consumer_of_links_reloads_once_all_members_are_upgraded(linked, monkeypatch):
     row, link = map(linked.apps.get_model, ["place.Row", "place.Link"])
-    batches(row, link)
     with monkeypatch.context() as patch:
         patch.setattr(watches, "COMPARING_WATCHES_SINCE", 1000)
-        assert batches(row, link) == []
+        batches(row, link), news(row, name="plain")
         link.objects.create(row_id=1, owner_id=1).delete()
         assert batches(row, link) == [("place_link", 1, "insert"), ("place_link", 1, "delete")]
         sql("UPDATE place_row SET name = name WHERE id = 1")
-    assert batches(row, link) == [("place_row", 1, "update")]
+    assert news(row, name="plain") == [("update", 1)]
+    assert batches(row, link) == ["missed"], "it has not heard whose link that was"
     sql("UPDATE place_row SET name = name")
     assert batches(row, link) == []
 
