@@ -316,11 +316,16 @@ def _routes(model: Any, followed: Sequence[Any]) -> Iterator[tuple[Any, Any, Any
         if table_of(parent) not in map(table_of, _with_same_key(model)):
             yield parent._meta.pk, model, parent._meta.pk
     fields = (field for each in model._meta.apps.get_models() for field in each._meta.local_many_to_many)
-    if table_of(model) in (table_of(through) for field in fields if (through := field.remote_field.through)):
-        links = {each: each.related_model._meta.concrete_model for each in model._meta.fields if each.is_relation}
-        ends = [(link, end) for link, to in links.items() for end in followed if issubclass(end, to)]
-        for link, end in ends or [(link, to) for link, to in links.items() if to is model._meta.auto_created]:
-            yield link, end, link.target_field
+    owners = [
+        field.model for field in fields if (link := field.remote_field.through) and table_of(link) == table_of(model)
+    ]
+    if owners:
+        links = [(each, each.related_model._meta.concrete_model) for each in model._meta.fields if each.is_relation]
+        generic = [each.fk_field for each in model._meta.private_fields if hasattr(each, "fk_field")]  # django-taggit
+        links += [(model._meta.get_field(name), owner) for name in generic for owner in owners]
+        ends = [(link, to, end) for link, to in links for end in followed if issubclass(end, to)]
+        for link, to, end in ends or [(link, to, to) for link, to in links if to is model._meta.auto_created]:
+            yield link, end, link.target_field if link.is_relation else to._meta.pk
 
 
 def _read_value(connection: Any, field: Any, stored: Any) -> Any:

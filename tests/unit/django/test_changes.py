@@ -14,6 +14,7 @@ from uuid import UUID
 
 import apsw
 import pytest
+from django.contrib.contenttypes.fields import GenericForeignKey
 from django.contrib.postgres.indexes import GinIndex
 from django.core.management import CommandError, call_command
 from django.db import NotSupportedError, ProgrammingError, connection, migrations, models, router, transaction
@@ -497,6 +498,16 @@ def test_a_link_of_a_through_model_names_its_former_and_its_present_end(linked):
             write()
         own, *others = batches(row, link)
         assert (own, sorted(others)) == (("place_link", 1, operation), [("place_row", n, "update") for n in ends])
+
+
+def test_a_generic_link_as_in_taggit_is_an_update_of_its_object(state):
+    item = create("Item", ("object_id", models.IntegerField()), ("owner", models.ForeignKey("Owner", models.CASCADE)))
+    field = migrations.AddField("row", "tags", models.ManyToManyField("place.Owner", through="place.Item"))
+    row, item = map(migrate(state, item, field, Watch("Item")).apps.get_model, ["place.Row", "place.Item"])
+    item.add_to_class("content_object", GenericForeignKey())
+    batches(row, item)
+    sql("INSERT INTO place_item (object_id, owner_id) VALUES (2, 1)")
+    assert batches(row, item) == [("place_item", 1, "insert"), ("place_row", 2, "update")]
 
 
 def test_only_a_consumer_of_links_reloads_once_all_members_are_upgraded(linked, monkeypatch):
