@@ -323,7 +323,7 @@ def _row(key: str, value: Any, suffix: str = "") -> dict[str, Any]:
     if isinstance(value, bytes | bytearray | memoryview):
         kept = bytes(value)
     elif isinstance(value, str):
-        kept = str(value)
+        kept = str.__str__(value)  # str() would give the name of an enum's member
     elif isinstance(value, bool) or not (value is None or (isinstance(value, int) and -(2**63) <= value < 2**63)):
         is_json = True
         try:

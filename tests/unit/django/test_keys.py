@@ -8,6 +8,7 @@ import random
 import sys
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from enum import Enum
 from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
@@ -90,6 +91,12 @@ def test_a_value_comes_back_as_what_it_was(value: Any) -> None:
     found = space.get_many(["a", "b", "c"])
     assert found == {"a": value, "b": value}
     assert type(found["a"]) is type(value)
+
+
+def test_a_member_of_an_enum_is_stored_as_its_value() -> None:
+    fast = Enum("Mode", {"FAST": "fast"}, type=str).FAST
+    space.set("a", fast)
+    assert space.get("a") == fast
 
 
 @pytest.mark.parametrize(
