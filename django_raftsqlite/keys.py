@@ -147,11 +147,13 @@ class Namespace:
         """Return a dict with the values of the keys that exist."""
         return {key: entry.value for key, entry in self._entries(keys)}
 
-    def keys(self, prefix: str = "", *, after: str = "", limit: int = AT_ONCE) -> list[str]:
+    def keys(self, prefix: str = "", *, after: str | None = None, limit: int = AT_ONCE) -> list[str]:
         """Return the first ``limit`` keys with a prefix, in order. Pass the last one as ``after`` for more."""
         if limit < 1:
             raise ValueError(f"keys(limit={limit}): the limit must be at least 1")
-        conditions = ["namespace = %(namespace)s", "key >= %(prefix)s", "key > %(after)s", _ALIVE]
+        conditions = ["namespace = %(namespace)s", "key >= %(prefix)s", _ALIVE]
+        if after is not None:
+            conditions.append("key > %(after)s")
         end = _end(prefix)
         if end is not None:
             conditions.append("key < %(end)s")

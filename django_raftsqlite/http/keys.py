@@ -58,7 +58,7 @@ def _read(namespace: Namespace, key: str, query: QueryDict, conditions: Conditio
             raise BadRequest(f"a request may read {MOST_KEYS} keys at most, not {len(keys)}")
         return HttpResponse(to_json(namespace.get_many(keys)), content_type=JSON)
     if not key:
-        return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after", "")), safe=False)
+        return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after")), safe=False)
     entry = namespace.entry(key)
     if entry is None:
         return HttpResponse(status=404)

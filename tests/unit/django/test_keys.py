@@ -93,6 +93,11 @@ def test_a_value_comes_back_as_what_it_was(value: Any) -> None:
     assert type(found["a"]) is type(value)
 
 
+def test_the_empty_key_is_listed_once() -> None:
+    space.set_many({"": 1, "a": 2})
+    assert (space.keys(), space.keys(after="")) == (["", "a"], ["a"])
+
+
 def test_a_member_of_an_enum_is_stored_as_its_value() -> None:
     fast = Enum("Mode", {"FAST": "fast"}, type=str).FAST
     space.set("a", fast)
@@ -368,7 +373,7 @@ def test_the_command_counts_compares_versions_and_takes_many_keys(monkeypatch: p
 
 
 def test_the_command_lists_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Namespace.keys, "__kwdefaults__", {"after": "", "limit": 2})
+    monkeypatch.setattr(Namespace.keys, "__kwdefaults__", {"after": None, "limit": 2})
     space.set_many(dict.fromkeys("abcde", 1))
     assert raft_keys("list", "settings").split() == [*"abcde"]
     assert raft_keys("list", "settings", "b").split() == ["b"]
