@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple
+from typing import Any
 
 import apsw
 
@@ -17,7 +18,7 @@ from .answers import Piece, StatementOutcome, Table, encode_rows, is_of_the_stat
 from .credentials import Hidden, refuse_implicit_joins
 from .limits import MOST_ANSWER, OverLimit, Refused, Room, over_limit, time_limit
 from .parsing import Options, Unit
-from .statements import LISTED, OURS, Rules, check_text
+from .statements import LISTED, OURS, Rules, check_text, cursor_under
 from .workers import Allowed, in_worker
 
 _LISTS = re.compile("sqlite_(master|schema)", re.IGNORECASE)
@@ -26,12 +27,6 @@ _VIEW = f"CREATE TEMP VIEW IF NOT EXISTS {quoted(LISTED)} AS SELECT * FROM main.
     f"tbl_name NOT GLOB '{prefix}*' AND name NOT GLOB '{prefix}*'" for prefix in OURS
 )
 """Hides the package's own tables from the list of tables, because many tools query every table that they find."""
-
-
-class _Request(NamedTuple):
-    options: Options
-    hidden: Hidden
-    room: Room
 
 
 def read(
@@ -44,7 +39,7 @@ def read(
     told: list[StatementOutcome] = []
     pieces: list[Piece] = []
     items: Iterator[bytes | tuple[StatementOutcome, Room]] = in_worker(
-        node, _read, units, _Request(options, hidden, room), time_limit(options.longest)
+        node, _read, units, options, hidden, room, seconds=time_limit(options.longest)
     )
     try:
         for item in items:
@@ -62,7 +57,7 @@ def read(
 
 
 def _read(
-    file: DatabaseFile, units: Sequence[Unit], request: _Request, seconds: float
+    file: DatabaseFile, units: Sequence[Unit], options: Options, hidden: Hidden, room: Room, *, seconds: float
 ) -> Iterator[Allowed | bytes | tuple[StatementOutcome, Room]]:
     """Yield for each unit the pieces of its rows, and then its outcome."""
     with closing(file.open_reader()) as connection:
@@ -71,47 +66,40 @@ def _read(
         connection.limit(apsw.SQLITE_LIMIT_LENGTH, MOST_ANSWER)
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
+        select = partial(_select, connection, options=options, hidden=hidden, room=room)
         yield Allowed(seconds)
         for unit in units:
             began = monotonic()
             found: Table | Exception
             try:
                 for sql in unit.parts[:-1]:  # of several statements in one text, only the last one answers
-                    for _ in _select(connection, sql, unit.values, request):
+                    for _ in select(sql, unit.values):
                         pass
-                found = yield from _select(connection, unit.parts[-1], unit.values, request)
+                found = yield from select(unit.parts[-1], unit.values)
             except Exception as error:
                 found = Refused(str(error)) if is_of_the_statement(error) else RuntimeError(repr(error))
-            yield StatementOutcome(found, monotonic() - began, reads=True), request.room
+            yield StatementOutcome(found, monotonic() - began, reads=True), room
 
 
-def _select(connection: SQLiteConnection, sql: str, values: Any, request: _Request) -> Generator[bytes, None, Table]:
+def _select(
+    connection: SQLiteConnection, sql: str, values: Any, *, options: Options, hidden: Hidden, room: Room
+) -> Generator[bytes, None, Table]:
     """Yield the pieces of a statement's rows, and return its table without them.
 
     Raises Refused, PEP 249's exceptions and what binding raises.
     """
-    options, hidden, room = request
     check_text(sql)
     refuse_implicit_joins(sql, hidden)
     rules = Rules(hidden)
-    columns: Sequence[Any] = ()
-
-    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
-        nonlocal columns
-        columns = cursor.description_full or columns
-        return True
-
     if _LISTS.search(sql):
         sql = renamed(sql, _LISTED)
         connection.execute(_VIEW)
-    cursor = connection.cursor()
-    cursor.exec_trace = describe
-    connection.authorizer = rules
     try:
-        first = list(islice(cursor.execute(sql, values or None, can_cache=False), 1))
-        names = [f"{column[3]}.{column[0]}" if options.qualify and column[3] else column[0] for column in columns]
-        declared = [(column[1] or "").lower() for column in columns]
-        yield from encode_rows(names, declared, chain(first, cursor), options, room)
+        with cursor_under(rules, connection) as (cursor, columns):
+            first = list(islice(cursor.execute(sql, values or None, can_cache=False), 1))
+            names = [f"{each[3]}.{each[0]}" if options.qualify and each[3] else each[0] for each in columns]
+            declared = [(each[1] or "").lower() for each in columns]
+            yield from encode_rows(names, declared, chain(first, cursor), options, room)
         return Table(names, types_of(declared, first), [])
     except Refused:
         raise
@@ -124,6 +112,3 @@ def _select(connection: SQLiteConnection, sql: str, values: Any, request: _Reque
             raise Refused("a text in the answer is not valid UTF-8: select CAST(... AS BLOB) instead") from error
         raised = over_limit(error) or from_reader(error)
         raise raised from (None if raised is error else error)
-    finally:
-        cursor.close(True)
-        connection.authorizer = None

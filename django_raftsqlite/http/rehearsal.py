@@ -7,7 +7,7 @@ within the limits. Other errors are left to the real run, which sees the newest 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 import apsw
@@ -17,7 +17,7 @@ from .answers import encode_rows
 from .credentials import Hidden
 from .limits import MOST_ANSWER, OverLimit, Room, over_limit, time_limit
 from .parsing import Options
-from .statements import Checked, Rules, guard_of
+from .statements import Checked, Guard, Rules, cursor_under
 from .workers import Allowed, in_worker
 
 
@@ -62,7 +62,7 @@ def _rehearse(
 ) -> Iterator[Checked | Allowed]:
     """Yield an answer for each statement. The ``fatal`` ones have ended an earlier attempt, and are left out."""
     with ExitStack() as stack:
-        guard = stack.enter_context(guard_of(file, hidden))
+        guard = stack.enter_context(closing(Guard(file, hidden)))
         overlay = None
         if any(each.rehearsed for each in planned):
             overlay = stack.enter_context(file.overlay())
@@ -86,24 +86,12 @@ def _run(overlay: SQLiteConnection, planned: Planned, options: Options, room: Ro
     if not overlay.in_transaction:
         overlay.execute("BEGIN")
         overlay.pragma("defer_foreign_keys", True)
-    declared: list[str] = []
-    names: list[str] = []
-
-    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
-        for name, kind in cursor.get_description():
-            names.append(name)
-            declared.append((kind or "").lower())
-        return True
-
-    cursor = overlay.cursor()
-    cursor.exec_trace = describe
-    overlay.authorizer = Rules(write=planned.sql)
     try:
-        for _ in encode_rows(names, declared, cursor.execute(planned.sql, planned.values or None), options, room):
-            pass
+        with cursor_under(Rules(write=planned.sql), overlay) as (cursor, columns):
+            rows = cursor.execute(planned.sql, planned.values or None)
+            names, declared = [each[0] for each in columns], [(each[1] or "").lower() for each in columns]
+            for _ in encode_rows(names, declared, rows, options, room):
+                pass
     except Exception as error:
         return over_limit(error)
-    finally:
-        cursor.close(True)
-        overlay.authorizer = None
     return None

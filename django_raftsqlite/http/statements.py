@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import apsw
 
@@ -90,6 +90,30 @@ class Rules:
         return apsw.SQLITE_OK
 
 
+@contextmanager
+def cursor_under(
+    rules: Rules | None, connection: SQLiteConnection, *, runs: bool = True
+) -> Iterator[tuple[apsw.Cursor, list[Any]]]:
+    """Lend a cursor that obeys ``rules``, and a list that receives the full description of its statement's columns.
+
+    Unless the statement ``runs``, it is only prepared, and then raises ExecTraceAbort.
+    """
+    columns: list[Any] = []
+
+    def note_columns(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
+        columns[:] = cursor.description_full or columns
+        return runs
+
+    cursor = connection.cursor()
+    cursor.exec_trace = note_columns
+    connection.authorizer = rules
+    try:
+        yield cursor, columns
+    finally:
+        cursor.close(True)
+        connection.authorizer = None
+
+
 def _fault(action: int, first: str, second: str | None, schema: str | None) -> str | None:
     if action in _SILENT or (action == apsw.SQLITE_READ and first == LISTED):
         return None
@@ -140,8 +164,8 @@ class Guard:
     CREATE, DROP and ALTER take effect for the later statements of the same request.
     """
 
-    def __init__(self, model: SQLiteConnection, hidden: Hidden) -> None:
-        self._model = model
+    def __init__(self, file: DatabaseFile, hidden: Hidden) -> None:
+        self._model = _model(file)
         self._hidden = hidden
         self._known: dict[str, Checked] = {}
 
@@ -156,16 +180,10 @@ class Guard:
             self._known[sql] = _check(self._model, sql, self._hidden, defines=False)
         return self._known[sql]
 
-
-@contextmanager
-def guard_of(file: DatabaseFile, hidden: Hidden) -> Iterator[Guard]:
-    """Lend a guard for one request, with the schema that the file has now."""
-    model = _model(file)
-    try:
-        yield Guard(model, hidden)
-    finally:
-        if model.in_transaction:
-            model.execute("ROLLBACK")
+    def close(self) -> None:
+        """Undo the request's changes of the model, which serves the next request too."""
+        if self._model.in_transaction:
+            self._model.execute("ROLLBACK")
 
 
 def describe(file: DatabaseFile, select: str, hidden: Hidden) -> Iterator[tuple[list[str] | None, bool]]:
@@ -194,22 +212,9 @@ def _model_of(file: DatabaseFile, schema: tuple[str, ...]) -> SQLiteConnection:
 
 def _column_names(model: SQLiteConnection, select: str, rules: Rules | None) -> list[str] | None:
     """Prepare a SELECT, and return the names of its columns, or None if it has an error."""
-    names: list[str] = []
-
-    def describe(cursor: apsw.Cursor, _sql: str, _bindings: object) -> bool:
-        names.extend(column[0] for column in cursor.get_description())
-        return False
-
-    cursor = model.cursor()
-    cursor.exec_trace = describe
-    model.authorizer = rules
-    try:
+    with cursor_under(rules, model, runs=False) as (cursor, columns), suppress(apsw.Error):
         cursor.execute(select, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
-    except apsw.Error:  # also when describe() has stopped it
-        pass
-    finally:
-        model.authorizer = None
-    return names or None
+    return [column[0] for column in columns] or None
 
 
 STEPS = 1_000_000
@@ -221,14 +226,11 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
     try:
         check_text(sql)
         refuse_implicit_joins(sql, hidden)
-        cursor = model.cursor()
-        model.authorizer = rules
         if defines:
             model.set_progress_handler(lambda: True, STEPS)
-        else:
-            cursor.exec_trace = lambda *_: False
-        # can_cache: a statement from the cache was authorized before.
-        cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
+        with cursor_under(rules, model, runs=defines) as (cursor, _):
+            # can_cache: a statement from the cache was authorized before.
+            cursor.execute(sql, apsw._null_bindings, can_cache=False)  # type: ignore[attr-defined]
     except Refused as refusal:
         return Checked(refusal)
     except apsw.ExecTraceAbort:
@@ -242,7 +244,6 @@ def _check(model: SQLiteConnection, sql: str, hidden: Hidden, *, defines: bool) 
             unavailable = None if ours is None else Refused(f"the table {ours} is not available to clients")
             return Checked(unavailable, known=False, wanted=named_table(sql, hidden))
     finally:
-        model.authorizer = None
         model.set_progress_handler(None)
     if rules.refusal is None and traits(sql).verb in {"ALTER", "CREATE"}:
         # SQLite never authorizes a table's new name, and the names in a view or trigger only when it is used.
