@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import logging
-import math
+import re
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
@@ -53,6 +53,7 @@ _TIMES = frozenset({"date", "datetime", "timestamp"})
 _TEXTS = ("varchar", "varying character", "nchar", "native character", "nvarchar", "clob")
 _UNREADABLE = "0001-01-01T00:00:00Z"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_STRING_OR_INFINITY = re.compile(r'("(?:[^"\\]++|\\.)*+")|Infinity')
 _AT_ONCE = 64 * 1024
 """Bytes of rows that are encoded together."""
 _NEW_LINE = b"\n" + 12 * b" "
@@ -254,25 +255,11 @@ def encode_in_pieces(value: object, *, pretty: bool = False) -> list[Piece]:
         return mark
 
     style: dict[str, Any] = {"indent": 4} if pretty else {"separators": (",", ":")}
-    try:
-        text = json.dumps(value, ensure_ascii=False, allow_nan=False, default=placeholder, **style)
-    except ValueError:
-        lists.clear()
-        text = json.dumps(_marked(value, mark), ensure_ascii=False, default=placeholder, **style)
-        text = text.replace(f'"{mark}+"', "9e999").replace(f'"{mark}-"', "-9e999")
+    text = json.dumps(value, ensure_ascii=False, default=placeholder, **style)
+    if "Infinity" in text:
+        text = _STRING_OR_INFINITY.sub(lambda found: found[1] or "9e999", text)
     first, *others = text.encode().split(f'"{mark}"'.encode())
     pieces: list[Piece] = [first]
     for encoded, after in zip(lists, others, strict=True):
         pieces += [b"[", *encoded.pieces, (_NEW_LINE if pretty else b"") + b"]" + after]
     return pieces
-
-
-def _marked(value: Any, mark: str) -> Any:
-    match value:
-        case float() if math.isinf(value):
-            return mark + ("+" if value > 0 else "-")
-        case list():
-            return [_marked(each, mark) for each in value]
-        case dict():
-            return {name: _marked(each, mark) for name, each in value.items()}
-    return value

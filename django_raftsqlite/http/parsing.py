@@ -14,6 +14,7 @@ from .limits import MOST_LISTS, MOST_STATEMENTS, Refused
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
+_BLOB = re.compile(r"(?: \s*)?[xX]'([0-9a-fA-F]*+)'\s*")
 _HALF = re.compile("[\ud800-\udfff]")
 
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
@@ -173,7 +174,8 @@ def _value(value: Any) -> SQLiteValue:
             except OverflowError:
                 raise BadRequest("a number is out of range") from None
         case str():
-            return value if (blob := _blob(value)) is None else blob
+            blob = _BLOB.fullmatch(value)
+            return bytes.fromhex(blob[1]) if blob and len(blob[1]) % 2 == 0 else value
         case list():
             try:
                 return bytes(value)
@@ -185,18 +187,6 @@ def _value(value: Any) -> SQLiteValue:
             raise BadRequest("unsupported type: an object within an object")
     number: float | None = value
     return number
-
-
-def _blob(text: str) -> bytes | None:
-    """Return the bytes of a literal such as `x'00ff'`, or None for any other text."""
-    literal = text.strip() if text[:1] in " xX" else ""
-    if len(literal) < 3 or literal[0] not in "xX" or literal[1] != "'" or literal[-1] != "'":
-        return None
-    try:
-        found = bytes.fromhex(literal[2:-1])
-    except ValueError:
-        return None
-    return found if 2 * len(found) + 3 == len(literal) else None  # fromhex() would take spaces
 
 
 class Unit(NamedTuple):
