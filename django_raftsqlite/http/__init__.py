@@ -4,7 +4,7 @@ A request goes through these files::
 
     wsgi, views    the server of ``manage.py raft http``, and the view for a project's ``urls.py``
     api            the routes and their permissions
-    pages, users   refuse cross-site requests; authenticate users
+    users          refuses cross-site requests, and authenticates users
     parsing        parameters, statements and their values; which statements only read
     statements     which SQL a client may run
     sessions       how new a read must be; session tokens

@@ -34,13 +34,12 @@ from .credentials import NOTHING, Hidden, hidden_columns
 from .keys import answer_key, refuse_conditions
 from .limits import MAX_WAIT_SECONDS, MIB, Refused
 from .nodes import VERSION, members_of, readiness, status_of
-from .pages import why_foreign
 from .parsing import BadRequest, Options, parse_options, parse_statements
-from .repeated import AnsweredBefore, OtherRequest, repeatable
+from .repeated import AnsweredBefore, OtherRequest, Repeatable
 from .running import Numbers, RequestRunner
 from .scripts import read_script
 from .sessions import StaleRead, catch_up, hand_out, seen_by
-from .users import CREDENTIALS, TooManyChecks, Users, UsersFault
+from .users import CREDENTIALS, TooManyChecks, Users, UsersFault, why_foreign
 
 JSON = "application/json; charset=utf-8"
 PLAIN = "text/plain; charset=utf-8"
@@ -169,7 +168,7 @@ class Api:
         if key is None:
             return _tell(asking, runner.run(units, tables=tables))
         said = (str(asking.http.method).encode(), asking.http.get_full_path().encode(), body)
-        once = repeatable(asking.node, asking.user, key, *said)
+        once = Repeatable(asking.node, asking.user, key, *said)
         told: list[bytes] = []
 
         def keep(connection: Any, answers: list[StatementOutcome]) -> None:
@@ -179,7 +178,7 @@ class Api:
         try:
             answers = runner.transact(units, once.look, keep)
         except AnsweredBefore as before:
-            response = _indexed(asking, json.loads(before.answer))
+            response = _indexed(asking, json.loads(before.args[0]))
             response["Idempotency-Replayed"] = "true"
             return response
         except OtherRequest:
@@ -286,28 +285,26 @@ class Api:
         return _plain(200 if ready else 503, text)
 
     def nodes(self, asking: ApiRequest) -> HttpResponse:
-        members = members_of(asking.node.status(), asking.url, self._urls(asking))
-        members = [member for member in members if member["voter"] or "nonvoters" in asking.query]
+        members = [member for member in self._members(asking) if member["voter"] or "nonvoters" in asking.query]
         new = asking.query.get("ver") == "2"
         return _json({"nodes": members} if new else {member["id"]: member for member in members}, asking.options)
 
     def leader(self, asking: ApiRequest) -> HttpResponse:
-        members = members_of(asking.node.status(), asking.url, self._urls(asking))
-        found = next((member for member in members if member["leader"]), None)
+        found = next((member for member in self._members(asking) if member["leader"]), None)
         return _plain(503, "leader not found\n") if found is None else _json(found, asking.options)
 
     def status(self, asking: ApiRequest) -> HttpResponse:
         """Report the node's status, or with `key=` a part of it."""
-        status, urls = asking.node.status(), self._urls(asking)
-        told: Any = status_of(status, asking.url, urls, users=self._users is not None, sequence=self._sequence)
+        status, members, users = asking.node.status(), self._members(asking), self._users is not None
+        told: Any = status_of(status, asking.url, members, users=users, sequence=self._sequence)
         for name in filter(None, asking.query.get("key", "").split(".")):
             if not isinstance(told, dict) or name not in told:
                 return _plain(404, "")
             told = told[name]
         return _json(told, asking.options)
 
-    def _urls(self, asking: ApiRequest) -> dict[str, str]:
-        return urls_of(asking.node, self.advertised, asking.url)
+    def _members(self, asking: ApiRequest) -> list[dict[str, Any]]:
+        return members_of(asking.node.status(), asking.url, urls_of(asking.node, self.advertised, asking.url))
 
 
 def _tell(asking: ApiRequest, told: list[StatementOutcome]) -> HttpResponse:

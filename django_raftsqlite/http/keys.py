@@ -8,10 +8,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from django.db import DataError, Error
-from django.http import HttpRequest, HttpResponse, JsonResponse, QueryDict
+from django.http import HttpRequest, HttpResponse, JsonResponse
 
 from ..consistency import reads
 from ..keys import Entry, Namespace, from_json, to_json
@@ -42,7 +42,7 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
         namespace = Namespace(name, using=alias)
         if request.method == "GET":
             with reads("local", using=alias):
-                return _read(namespace, key, request.GET, Conditions.of(request.headers))
+                return _read(namespace, key, request)
         if request.method == "POST":
             return JsonResponse(namespace.incr(key, _step(request), ttl=ttl), safe=False)
         return _write(namespace, key, request, body, ttl)
@@ -52,7 +52,8 @@ def answer_key(alias: str, path: str, request: HttpRequest, body: bytes, ttl: fl
         raise (error.__cause__ or error) from None
 
 
-def _read(namespace: Namespace, key: str, query: QueryDict, conditions: Conditions) -> HttpResponse:
+def _read(namespace: Namespace, key: str, request: HttpRequest) -> HttpResponse:
+    query = request.GET
     if not key and (keys := query.getlist("key")):
         if len(keys) > MOST_KEYS:
             raise BadRequest(f"a request may read {MOST_KEYS} keys at most, not {len(keys)}")
@@ -60,9 +61,9 @@ def _read(namespace: Namespace, key: str, query: QueryDict, conditions: Conditio
     if not key:
         return JsonResponse(namespace.keys(query.get("prefix", ""), after=query.get("after")), safe=False)
     entry = namespace.entry(key)
+    failing = failing_condition(request.headers, entry.version if entry else None)
     if entry is None:
         return HttpResponse(status=404)
-    failing = conditions.failing(entry.version)
     if failing is not None:
         return HttpResponse(status=412 if failing == "If-Match" else 304, headers={"ETag": f'"{entry.version}"'})
     return _shown(entry)
@@ -72,13 +73,12 @@ def _write(namespace: Namespace, key: str, request: HttpRequest, body: bytes, tt
     if not key:
         namespace.set_many(from_json(body), ttl=ttl)
         return HttpResponse(status=204)
-    conditions = Conditions.of(request.headers)
     for _ in range(ATTEMPTS):
         version = None
-        if conditions != (None, None):
+        if any(name in request.headers for name in _BY_TAG):
             with reads("leader", using=namespace.using):
                 entry = namespace.entry(key)
-            if conditions.failing(entry.version if entry else None):
+            if failing_condition(request.headers, entry.version if entry else None):
                 return HttpResponse(status=412)
             version = entry.version if entry else 0
         if request.method == "PUT":
@@ -141,32 +141,17 @@ def refuse_conditions(headers: Mapping[str, str], *, has_etag: bool) -> None:
             )
 
 
-class Conditions(NamedTuple):
-    """The tags in `If-Match` and in `If-None-Match`, or None without that header. A `*` stays a `*`."""
-
-    match: frozenset[str] | None
-    none_match: frozenset[str] | None
-
-    @classmethod
-    def of(cls, headers: Mapping[str, str]) -> Conditions:
-        """Parse the headers. Raises BadRequest."""
-        return cls(_tags(headers, "If-Match", weak=False), _tags(headers, "If-None-Match", weak=True))
-
-    def failing(self, version: int | None) -> str | None:
-        """Return the header whose condition is false for a key with this version (None: there is no such key)."""
-        current = set() if version is None else {"*", f'"{version}"'}
-        if self.match is not None and not self.match & current:
-            return "If-Match"
-        return "If-None-Match" if self.none_match is not None and self.none_match & current else None
+def failing_condition(headers: Mapping[str, str], version: int | None) -> str | None:
+    """Return the header whose condition is false for a key with this version, or for no key. Raises BadRequest."""
+    current = set() if version is None else {"*", f'"{version}"'}
+    matches = {name: bool(current & _tags(headers, name)) for name in _BY_TAG if name in headers}
+    return next((name for name, found in matches.items() if found != (name == "If-Match")), None)
 
 
-def _tags(headers: Mapping[str, str], name: str, *, weak: bool) -> frozenset[str] | None:
-    """Return a header's tags, including weak ones only if the comparison is ``weak``."""
-    if name not in headers:
-        return None
+def _tags(headers: Mapping[str, str], name: str) -> set[str]:
+    """Return a header's tags. A `*` stays a `*`, and weak tags count only in `If-None-Match`."""
+    weak = name == "If-None-Match"
     found = [_TAG.fullmatch(part.strip()) for part in headers[name].split(",")]
     if not all(found):
         raise BadRequest(f'{name} must be *, or ETags of this key such as "4711"')
-    return frozenset(
-        "*" if tag[3] == "*" else f'"{tag[3] or tag[2]}"' for tag in found if tag and (weak or not tag[1])
-    )
+    return {"*" if tag[3] == "*" else f'"{tag[3] or tag[2]}"' for tag in found if tag and (weak or not tag[1])}

@@ -43,7 +43,7 @@ def members_of(status: NodeStatus, url: str, urls: Mapping[str, str]) -> list[di
     ]
 
 
-def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: bool, sequence: int) -> dict[str, Any]:
+def status_of(status: NodeStatus, url: str, members: list[Any], *, users: bool, sequence: int) -> dict[str, Any]:
     """Return the answer to `/status`, with those parts of rqlite's answer that clients read."""
     applied, leader = status["applied_index"], status["leader"] or ""
     state = {"leader": "Leader", "candidate": "Candidate"}.get(status["role"], "Follower")
@@ -66,7 +66,7 @@ def status_of(status: NodeStatus, url: str, urls: Mapping[str, str], *, users: b
             "nodes": [
                 {key: member[key] for key in ("id", "addr", "api_addr")}
                 | {"suffrage": "Voter" if member["voter"] else "Nonvoter"}
-                for member in members_of(status, url, urls)
+                for member in members
             ],
             "fsm_index": applied,
             "db_applied_index": applied,

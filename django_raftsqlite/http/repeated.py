@@ -7,7 +7,6 @@ the answer if and only if the request took effect.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
 
 from ..gateway import Connection, Gateway, OwnTable
 from ..gateway.batches import require_results
@@ -28,24 +27,26 @@ _TABLE = OwnTable(
 
 
 class AnsweredBefore(Ended):
-    """The request has already taken effect. ``answer`` is its original answer."""
-
-    def __init__(self, answer: bytes) -> None:
-        super().__init__()
-        self.answer = answer
+    """The request has already taken effect. The argument is its original answer."""
 
 
 class OtherRequest(Ended):
     """Another request had this key."""
 
 
-@dataclass(frozen=True, slots=True)
 class Repeatable:
-    """A request with an idempotency key. ``name`` is its user and key, and ``asked`` is a digest of its content."""
+    """A user's request with an idempotency key, whose content is ``said``."""
 
-    node: Gateway
-    name: tuple[str, str]
-    asked: bytes
+    def __init__(self, node: Gateway, user: str, key: str, *said: bytes) -> None:
+        """Create the table if needed. Raises BadRequest, and a write's errors."""
+        if not 0 < len(key) <= LONGEST_KEY:
+            raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
+        if not node.rows(_TABLE.lookup):
+            require_results(node.batches.execute(_TABLE.statements))
+        digest = hashlib.sha256()
+        for part in said:
+            digest.update(len(part).to_bytes(8, "big") + part)
+        self.node, self.name, self.asked = node, (user, key), digest.digest()
 
     def look(self, connection: Connection) -> None:
         """Raise AnsweredBefore or OtherRequest if the key is known."""
@@ -64,15 +65,3 @@ class Repeatable:
         # Before a restore, log time was another one.
         connection.execute(f"DELETE FROM {ANSWERS} WHERE time < ? OR time > ?", (now - DAY_MS, now + DAY_MS))
         connection.execute(f"INSERT INTO {ANSWERS} VALUES (?, ?, ?, ?, ?)", (*self.name, self.asked, answer, now))
-
-
-def repeatable(node: Gateway, user: str, key: str, *said: bytes) -> Repeatable:
-    """Return the Repeatable for a key, and create the table if needed. Raises BadRequest, and a write's errors."""
-    if not 0 < len(key) <= LONGEST_KEY:
-        raise BadRequest(f"an Idempotency-Key must have 1 to {LONGEST_KEY} characters")
-    if not node.rows(_TABLE.lookup):
-        require_results(node.batches.execute(_TABLE.statements))
-    digest = hashlib.sha256()
-    for part in said:
-        digest.update(len(part).to_bytes(8, "big") + part)
-    return Repeatable(node, (user, key), digest.digest())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.http.keys import Conditions
+from django_raftsqlite.http.keys import failing_condition
 from tests.support.http_client import Client
 
 
@@ -26,7 +26,7 @@ from tests.support.http_client import Client
     ],
 )
 def test_tags_are_compared_as_http_says(headers: dict[str, str], version: int | None, failing: str | None) -> None:
-    assert Conditions.of(headers).failing(version) == failing
+    assert failing_condition(headers, version) == failing
 
 
 @pytest.mark.parametrize("header", ["If_Match", "If_None_Match", "If_Unmodified_Since", "If_Modified_Since"])
