@@ -159,7 +159,7 @@ class Namespace:
             conditions.append("key < %(end)s")
         sql = f"SELECT key FROM raftsqlite_keys WHERE {' AND '.join(conditions)} ORDER BY key LIMIT %(limit)s"
         values = {"prefix": prefix, "after": after, "end": end, "limit": limit, "now": self._log_time()}
-        return [key for (key,) in self._read(sql.format(now="%(now)s"), values)]
+        return [key for (key,) in self._run(sql.format(now="%(now)s"), values)[1]]
 
     # ---- writing
 
@@ -219,7 +219,7 @@ class Namespace:
                 "SELECT key, version, expires, is_json, value FROM raftsqlite_keys"
                 f" WHERE namespace = %(namespace)s AND key IN ({', '.join(f'%({name})s' for name in names)})"
             )
-            for key, version, expires, is_json, value in self._read(sql, names):
+            for key, version, expires, is_json, value in self._run(sql, names)[1]:
                 left = None
                 if expires is not None:
                     # Not by SQL: a transaction that is run again must read the same.
@@ -228,14 +228,6 @@ class Namespace:
                 if left is None or left > 0:
                     yield key, Entry(json.loads(value) if is_json else value, version, left)
 
-    def _read(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
-        try:
-            return self._run(sql, values)[1]
-        except OperationalError as error:
-            if not _TABLE.is_missing(error):
-                raise
-            return []
-
     def _write(self, sql: str, values: Mapping[str, Any], *, creates: bool = True) -> tuple[int, list[Any]]:
         """Run a write, and return its row count and its rows."""
         exact = knows_entry_time(connections[self.using]) and not self._follows_wall_clock()
@@ -243,24 +235,25 @@ class Namespace:
             sql = sql.format(now="raftsqlite_time()")
         else:
             sql, values = sql.format(now="%(now)s"), {**values, "now": self._log_time(writes=True)}
-        try:
-            done = self._run(sql, values)
-        except OperationalError as error:
-            if not _TABLE.is_missing(error):
-                raise
-            if not creates:
-                return 0, []
-            with transaction.atomic(using=self.using), connections[self.using].cursor() as cursor:
-                _TABLE.create(cursor)
-            done = self._run(sql, values)
+        done = self._run(sql, values, creates=creates)
         if exact:
             with suppress(Error):  # the write itself is done
                 self._delete_expired()
         return done
 
-    def _run(self, sql: str, values: Mapping[str, Any]) -> tuple[int, list[Any]]:
+    def _run(self, sql: str, values: Mapping[str, Any], *, creates: bool = False) -> tuple[int, list[Any]]:
+        """Return a statement's row count and rows. Without the table, there are none, unless it ``creates`` that."""
         with connections[self.using].cursor() as cursor:
-            cursor.execute(sql, {"namespace": self.name, **values})
+            try:
+                cursor.execute(sql, {"namespace": self.name, **values})
+            except OperationalError as error:
+                if not _TABLE.is_missing(error):
+                    raise
+                if not creates:
+                    return 0, []
+                with transaction.atomic(using=self.using):
+                    _TABLE.create(cursor)
+                cursor.execute(sql, {"namespace": self.name, **values})
             return cursor.rowcount, cursor.fetchall() if cursor.description else []
 
     def _follows_wall_clock(self) -> bool:
@@ -279,7 +272,7 @@ class Namespace:
         """Delete a few expired keys of any namespace, without waiting for the result."""
         with reads("local", using=self.using):
             sql = "SELECT id FROM raftsqlite_keys WHERE expires <= %(now)s ORDER BY expires LIMIT %(limit)s"
-            over = [number for (number,) in self._read(sql, {"now": self._log_time(), "limit": BURIED})]
+            over = [number for (number,) in self._run(sql, {"now": self._log_time(), "limit": BURIED})[1]]
         if over:
             sql = f"DELETE FROM raftsqlite_keys WHERE id IN ({', '.join(['%s'] * len(over))})"
             batches.send([(f"{sql} AND expires <= raftsqlite_time()", over)], using=self.using)

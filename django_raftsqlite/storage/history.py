@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 from ..gateway import OwnTable
 from ..gateway.batches import Asked
 from .backend import GroupStorage
-from .store import TABLES, Entry, Store, clean_name
+from .store import Entry, Store, clean_name
 
 SLACK_SECONDS = 1.0
 """Seconds by which the time of a file may differ from that of the row that names it."""
@@ -62,9 +62,9 @@ class History:
         store.database.catch_up()
         self._store, self._moment, self._began = store, moment, time.time()
         self._deleted: dict[str, list[Version]] = {}
-        for row in self._rows(TABLES, f"{_DELETED} AND changed > ?", moment - SLACK_SECONDS):
+        for row in store._rows(f"{_DELETED} AND changed > ?", moment - SLACK_SECONDS):
             self._deleted.setdefault(row[1], []).append(Version(Entry(*row[:5]), row[5]))
-        absent = self._rows(GAPS, "SELECT file FROM raftsqlite_files_gaps WHERE since <= ?1 AND ?1 < until", moment)
+        absent = store._rows("SELECT file FROM raftsqlite_files_gaps WHERE since <= ?1 AND ?1 < until", moment)
         self._absent = {file for (file,) in absent}
 
     def holder(self, name: str, *, slack: float = SLACK_SECONDS) -> Version | None:
@@ -110,10 +110,6 @@ class History:
             (_REVIVE, (entry.id,)),
         ]
         return self._store._write(batch, GAPS) == 1
-
-    def _rows(self, table: OwnTable, sql: str, *values: Any) -> list[Any]:
-        database = self._store.database
-        return database.rows(sql, values) if database.rows(table.lookup, ()) else []
 
 
 def file_fields(model: type[models.Model]) -> Iterator[tuple[models.FileField, GroupStorage]]:

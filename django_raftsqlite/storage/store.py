@@ -335,6 +335,7 @@ class Store:
     # ---- statements
 
     def _rows(self, sql: str, *values: Any) -> list[Any]:
+        """Return a query's rows, or none if a table `raftsqlite_files*` is missing."""
         try:
             return self.database.rows(sql, values)
         except DatabaseError as error:
