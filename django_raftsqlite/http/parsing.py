@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any, Literal, NamedTuple
 
 from ..gateway import SeenState, SQLiteValue
@@ -39,7 +39,7 @@ class ClientStatement(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The parameters of a request's URL. Times are in seconds.
+    """The parameters of a request's URL. Times are in seconds, and each flag has its parameter's name.
 
     ``level`` is the read level; "auto" means "local" on a learner, and "leader" elsewhere. ``freshness`` is the
     greatest age of a local read, or None for any age. ``longest`` is the client's time limit for its statements, and
@@ -48,12 +48,12 @@ class Options:
 
     level: Literal["local", "leader", "auto"] = "leader"
     freshness: float | None = None
-    atomic: bool = False
+    transaction: bool = False
     timings: bool = False
     pretty: bool = False
     associative: bool = False
     blob_array: bool = False
-    qualify: bool = False
+    qualify_columns: bool = False
     queue: bool = False
     wait: bool = False
     raft_index: bool = False
@@ -70,21 +70,14 @@ def parse_options(query: Mapping[str, str]) -> Options:
         raise BadRequest("freshness_strict requires freshness")
     _duration(query, "linearizable_timeout")
     levels: dict[str, Literal["local", "auto"]] = {"none": "local", "auto": "auto"}
+    flags: dict[str, Any] = {each.name: each.name in query for each in fields(Options) if each.default is False}
     return Options(
         level=levels.get(query.get("level", "").lower(), "leader"),
         freshness=freshness,
-        atomic="transaction" in query,
-        timings="timings" in query,
-        pretty="pretty" in query,
-        associative="associative" in query,
-        blob_array="blob_array" in query,
-        qualify="qualify_columns" in query,
-        queue="queue" in query,
-        wait="wait" in query,
-        raft_index="raft_index" in query,
         timeout=_duration(query, "timeout"),
         longest=_duration(query, "db_timeout"),
         ttl=_ttl(query),
+        **flags,
     )
 
 

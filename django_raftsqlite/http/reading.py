@@ -97,7 +97,7 @@ def _select(
     try:
         with cursor_under(rules, connection) as (cursor, columns):
             first = list(islice(cursor.execute(sql, values or None, can_cache=False), 1))
-            names = [f"{each[3]}.{each[0]}" if options.qualify and each[3] else each[0] for each in columns]
+            names = [f"{each[3]}.{each[0]}" if options.qualify_columns and each[3] else each[0] for each in columns]
             declared = [(each[1] or "").lower() for each in columns]
             yield from encode_rows(names, declared, chain(first, cursor), options, room)
         return Table(names, types_of(declared, first), [])

@@ -108,7 +108,7 @@ class RequestRunner:
         """
         if all(unit.reads for unit in units):
             told = self.read(units)
-        elif self._options.atomic:
+        elif self._options.transaction:
             told = self._run_together(units)
         else:
             told = self._run_each(units)
@@ -196,7 +196,7 @@ class RequestRunner:
                 raise refusal
         over = next(filter(None, refusals), None)
         kept = [unit for unit, refusal in zip(units, refusals, strict=True) if refusal is None]
-        if kept and not (over and self._options.atomic):
+        if kept and not (over and self._options.transaction):
             self._hand_over(kept)
         if over:
             count_dropped(self._node, over)
@@ -209,7 +209,7 @@ class RequestRunner:
         unbounded = frozenset(sql for sql, _ in asked if is_unbounded(sql))
         limit = Limit(unbounded, partial(_limited, seconds=time_limit(self._options.longest))) if unbounded else None
         answers = self._node.batches.send(
-            asked, atomic=self._options.atomic, timeout=self._timeout, patient=False, limit=limit
+            asked, atomic=self._options.transaction, timeout=self._timeout, patient=False, limit=limit
         )
         if not self._options.wait:
             answers.add_done_callback(self._count_if_dropped)
