@@ -49,18 +49,20 @@ def _frames(index: BinaryIO) -> dict[int, int]:
     return {page: frame for frame, page in enumerate(pages[skipped + copied : skipped + last], copied)}
 
 
-class _Snapshot:
-    """The pages of one state of the database, presented as a file that has no WAL."""
+class _File(apsw.VFSFile):
+    """A virtual database file that has no WAL, in which written pages overlay the pages of ``reader``'s snapshot."""
 
     def __init__(self, reader: SQLiteConnection, index: BinaryIO) -> None:
+        super().__init__("", None, [_TEMPORARY, 0])
         self._reader = reader
         self._frames = _frames(index)
-        self.page_size: int = reader.pragma("page_size")
-        self.size = int.from_bytes(self.page(1)[28:32]) * self.page_size
+        self._page_size: int = reader.pragma("page_size")
+        self._size: int = int.from_bytes(self._page(1)[28:32]) * self._page_size
+        self._places: dict[int, int] = {}
 
-    def page(self, number: int) -> bytes:
-        """Return a page by number, counting from 1."""
-        size, frame = self.page_size, self._frames.get(number)
+    def _page(self, number: int) -> bytes:
+        """Return a page of the snapshot by number, counting from 1."""
+        size, frame = self._page_size, self._frames.get(number)
         if frame is None:
             data = self._reader.read("main", 0, (number - 1) * size, size)[1]
         else:
@@ -68,24 +70,14 @@ class _Snapshot:
             data = self._reader.read("main", 1, offset, size)[1]
         return data[:18] + b"\1\1" + data[20:] if number == 1 else data
 
-
-class _File(apsw.VFSFile):
-    """A virtual database file in which written pages overlay the pages of a snapshot."""
-
-    def __init__(self, snapshot: _Snapshot) -> None:
-        super().__init__("", None, [_TEMPORARY, 0])
-        self._snapshot = snapshot
-        self._size: int = snapshot.size
-        self._places: dict[int, int] = {}
-
     def xRead(self, amount: int, offset: int) -> bytes:
-        before, within = divmod(offset, self._snapshot.page_size)
+        before, within = divmod(offset, self._page_size)
         if before in self._places:
             return super().xRead(amount, self._places[before] + within)
-        return self._snapshot.page(before + 1)[within : within + amount]
+        return self._page(before + 1)[within : within + amount]
 
     def xWrite(self, data: Any, offset: int) -> None:
-        size = self._snapshot.page_size
+        size = self._page_size
         super().xWrite(data, self._places.setdefault(offset // size, len(self._places) * size))
         self._size = max(self._size, offset + size)
 
@@ -102,14 +94,12 @@ class _File(apsw.VFSFile):
 class _VFS(apsw.VFS):
     """A VFS that opens the overlay as the main database, and a temporary file for every other purpose."""
 
-    def __init__(self, snapshot: _Snapshot) -> None:
+    def __init__(self, main: _File) -> None:
         super().__init__(_NAME, "")
-        self._snapshot = snapshot
+        self._main = main
 
     def xOpen(self, _name: Any, flags: list[int]) -> apsw.VFSFile:
-        if flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
-            return _File(self._snapshot)
-        return apsw.VFSFile("", None, [_TEMPORARY, 0])
+        return self._main if flags[0] & apsw.SQLITE_OPEN_MAIN_DB else apsw.VFSFile("", None, [_TEMPORARY, 0])
 
     def xAccess(self, _name: str, _flags: int) -> bool:
         return False
@@ -128,7 +118,7 @@ def open_overlay(path: Path, registrars: Iterable[Registrar]) -> Iterator[SQLite
         reader.execute("BEGIN")
         reader.pragma("schema_version")
         index = files.enter_context(Path(f"{reader.filename}-shm").open("rb", buffering=0))  # outlives the reader
-        vfs = _VFS(_Snapshot(reader, index))
+        vfs = _VFS(_File(reader, index))
         files.callback(vfs.unregister)
         with closing(SQLiteConnection("overlay", vfs=_NAME)) as connection:
             connection.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
