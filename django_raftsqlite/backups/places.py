@@ -67,7 +67,7 @@ class Folder:
         return [path.name for path in self._list(folder) if path.is_dir()]
 
     def siblings(self) -> list[Place]:
-        return []
+        return [Folder(path) for path in self._list("raftsqlite")]  # the folder may be a storage's location
 
     def _list(self, folder: str) -> list[Path]:
         with _place_errors(f"{self._path / folder} cannot be read"):

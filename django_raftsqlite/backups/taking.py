@@ -179,9 +179,12 @@ class _BackupRun:
         """Refuse a plain backup if the site or the place has encrypted ones."""
         if _member_has_key(config := self.config):
             raise BackupFailed(f"the cluster encrypts its backups, but this process lacks {OPTION}: set it")
+        own, remote = config.archive.open() if config.archive else self.place, isinstance(self.place, StoragePlace)
         if (config.folder / NOTE).exists():
-            require_plain(config.archive.open() if config.archive else self.place, remembered=True)
-        require_plain(self.place, thorough=isinstance(self.place, StoragePlace))
+            require_plain(own, remembered=True)
+        require_plain(self.place, thorough=remote)
+        with suppress(PlaceError):  # a backup must be possible while the archive's storage is down
+            require_plain(own if remote else self.place)
 
     def _encrypted(self, plain: Path, manifest: Manifest, key: KeyFile) -> tuple[Path, Manifest]:
         """Replace a file by an encrypted one. Storages may seek, so a pipe would not do."""
@@ -341,7 +344,7 @@ def stop_encrypting(config: NodeConfig, place: Place) -> None:
 
 
 def _member_has_key(config: NodeConfig) -> bool:
-    archive = config.archive and open_node(config).status()["archive"]
+    archive = open_node(config).status()["archive"]
     return bool(archive and any(archive["keys"].values()))
 
 

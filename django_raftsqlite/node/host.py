@@ -60,6 +60,7 @@ from .integrity.verification import Verification
 from .interfaces import NodePart, Tick
 from .log.archive import Archiver
 from .log.archive_fetch import EntryFetcher
+from .log.archive_keys import note_encryption
 from .log.retention import Maintenance
 from .messages.locks import MAX_LOCKS, Wait
 from .messages.members import TYPES, MemberReport
@@ -245,6 +246,8 @@ class HostedNode(Calls):
         self._busy = Busy(self, applier, reports, leader=leader)
         self._delays = Delays(self._lease_queue, applier, self._row_waits)
         self._entry_fetcher = EntryFetcher(address, driver, reports)
+        if config.backup_key and config.archive is None:  # an archiver notes that itself
+            note_encryption(config.folder)
         self._archiver = (
             None
             if config.archive is None

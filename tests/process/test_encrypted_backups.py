@@ -12,6 +12,7 @@ import threading
 import pytest
 
 from django_raftsqlite.common.encryption import MAGIC, OPTION, KeyFile, new_key
+from django_raftsqlite.node.log.archive_keys import TURNED_OFF
 from tests.support.nodes import eventually
 from tests.support.object_stores import s3
 from tests.support.pages import DOCS, blocks, commands
@@ -197,6 +198,36 @@ def test_only_the_command_turns_encryption_off_and_a_key_turns_it_on_again(tmp_p
     with Site(tmp_path / "new", directory(tmp_path / "kept")) as new:
         new.raft(f"restore --key {tmp_path / KEY}", status=1)
     assert not readable(tmp_path / "kept", b"MARKER-5")
+
+
+def test_a_database_without_an_archive_remembers_the_key_too(tmp_path):
+    (tmp_path / KEY).write_text(new_key())
+    unarchived, backup = "DATABASES['files']['OPTIONS']['archive'] = False", f"backup --database files {tmp_path}"
+    with site(tmp_path, "site", unarchived) as running:
+        running("migrate()", "order('MARKER', 'a.jpg')")
+    with Site(tmp_path / "site", directory(tmp_path / "kept"), unarchived) as running:
+        assert "--stop-encrypting" in running.raft(backup, status=1)
+        running.raft("backup --stop-encrypting")
+        running.raft(backup)
+
+
+def test_a_process_without_the_archives_settings_follows_its_node(tmp_path):
+    (tmp_path / KEY).write_text(new_key())
+    (tmp_path / TURNED_OFF).touch()  # before the site encrypted again
+    with site(tmp_path, "site", ALONE) as running:
+        running("migrate()")
+        with Site(tmp_path / "site", directory(tmp_path / "kept"), f"{ALONE}del OPTIONS['archive']") as cron:
+            assert OPTION in cron.raft(f"backup {tmp_path}", status=1)
+            assert "first remove" in cron.raft("backup --storage backups --stop-encrypting", status=1)
+
+
+def test_a_new_site_stores_nothing_plain_beside_its_encrypted_storage_and_the_advice_helps(left):
+    with Site(left / "new", directory(left / "kept"), f"{ALONE}STORAGES['b'] = {directory(left / 'b')}") as new:
+        new("migrate()")
+        for place in ("--storage b", left / "kept"):
+            assert "--stop-encrypting`, with the same DEST" in new.raft(f"backup {place}", status=1)
+        new.raft(f"backup {left / 'kept'} --stop-encrypting")
+        new.raft(f"backup {left / 'kept'}")
 
 
 def test_raft_init_turns_encryption_on_but_cannot_turn_it_off(tmp_path):

@@ -9,9 +9,11 @@ from django.db import Error, connections
 
 from ...backups.taking import stop_encrypting, take_backup
 from ...consistency import reads
+from ...node.log.archive_keys import NOTE
 from ...postgresql.marker import look_up
 from ...postgresql.plain_sqlite import SCHEMA, try_schema
 from ...sqlite.service_tables import CHANGES
+from ...status import aliases
 from ..arguments import ARCHIVED, Verbs, add_database
 from ..backup import drills, nightly
 from ..backup.backups import (
@@ -68,6 +70,9 @@ def run(context: Context) -> None:
         raise CommandError("--drill needs --nightly. To run a drill now: manage.py raft drill")
     clusters = covered(context)
     for_each(clusters, _back_up)
+    if context.options["stop_encrypting"] and is_site_wide(context):  # it counts for those without an archive too
+        for alias in aliases():
+            (context.of(alias).config.folder / NOTE).unlink(missing_ok=True)
     tell_left_out(context, "backup", [each.alias for each in clusters])
 
 

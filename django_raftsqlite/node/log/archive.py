@@ -147,8 +147,7 @@ class Archiver(NodePart):
     def status(self, view: RaftView) -> dict[str, Any]:
         """Return the archive's part of the node's status. ``behind`` counts the entries that are not archived yet."""
         archive = self._applier.archive
-        reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
-        others = {each: report for each, report in reports.items() if isinstance(report, dict)}
+        others = self._others()
         unshared = {each: report.get("unshared") for each, report in others.items()}
         unshared[self._driver.config.address] = self._check.problem
         unopened = {each: report.get("unopened") for each, report in others.items()}
@@ -163,16 +162,20 @@ class Archiver(NodePart):
             "segments": self.segments,
             "problem": self.problem,
             "unshared": {each: problem for each, problem in unshared.items() if problem},
-            "unset": sorted(reports.keys() - others.keys()),
+            "unset": sorted(self._member_reports.recent().keys() - others.keys()),
             "drills": self._drills.newest(others.values()),
             "keys": self._keys(),
             "unopened": {each: files for each, files in unopened.items() if files},
         }
 
+    def _others(self) -> dict[str, dict[str, Any]]:
+        """Return the :meth:`report` of each other member that has an archive."""
+        reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
+        return {each: report for each, report in reports.items() if isinstance(report, dict)}
+
     def _keys(self) -> dict[str, list[str] | str]:
         """Return the public keys of each member that has an archive, or the error of its key file."""
-        reports = {each: report.get("archive") for each, report in self._member_reports.recent().items()}
-        keys = {each: report.get("keys", []) for each, report in reports.items() if isinstance(report, dict)}
+        keys = {each: report.get("keys", []) for each, report in self._others().items()}
         return {**keys, self._driver.config.address: self._key_watch.own()}
 
     def report(self, view: RaftView) -> dict[str, Any]:
@@ -183,7 +186,7 @@ class Archiver(NodePart):
         state = {"index": self.archived, "gap": self.gap, "problem": self.problem, "sure": self._sure}
         own = {"written": self._written, "unshared": self._check.problem, "drills": self._drills.own()}
         keys = {"keys": self._key_watch.own(), "unopened": self._key_watch.unopened[:1]}  # reports stay small
-        return {**state, **own, **keys, "has": self._entry_fetcher.has(view)}
+        return {**state, **own, **keys, "encrypts": self._key_watch.encrypts, "has": self._entry_fetcher.has(view)}
 
     def hold(self, view: RaftView) -> Hold:
         """Return a Hold that protects the entries that are not archived yet from truncation.
@@ -208,7 +211,7 @@ class Archiver(NodePart):
 
     def _tick(self, view: RaftView) -> None:
         now, self._first = monotonic(), view.first_index
-        self._key_watch.tick(self._applier.archive.name.hex() if self._applier.archive else None)
+        self._key_watch.tick(self._applier.archive.name.hex() if self._applier.archive else None, self._others)
         if view.role != "leader" or not view.established:
             self._follow(view)
             return

@@ -7,14 +7,23 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 
+from ...common import files
 from ...common.encryption import MAGIC, OPTION, UnusableKey
 from ..api import ArchiveStore
 from .archive_segments import archives_in, newest_first
 
-NOTE = "encrypts"  # a file in the folder of each node that has had a key
+NOTE = "encrypts"  # a file in the folder of each node whose cluster has had a key
 TURNED_OFF = "encryption-is-off"  # a file in the storage that overrides all signs of encryption
 _MARK = re.compile(r"key-([0-9a-f]{32})-(\d{20})-(age1\w+)")
+
+
+def note_encryption(folder: Path) -> None:
+    """Note in a node's folder that its site encrypts. Any thread."""
+    with suppress(OSError):  # the disk is full
+        if not (folder / NOTE).exists():
+            files.put(folder / NOTE, "", durable=False)
 
 
 def marks_of(names: Iterable[str], archive: bytes) -> dict[int, str]:
@@ -54,5 +63,6 @@ def require_plain(store: ArchiveStore, *, remembered: bool = False, thorough: bo
     if encrypts:
         raise UnusableKey(
             f"encryption is on for this site or {store}, so nothing is stored unencrypted. Name the key's file in "
-            f"{OPTION} on all machines, and restart them. To go on without: manage.py raft backup --stop-encrypting"
+            f"{OPTION} on all machines, and restart them. To go on without, run "
+            "`manage.py raft backup --stop-encrypting`, with the same DEST, --storage and --database, if any"
         )

@@ -8,13 +8,12 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from ...common import files
 from ...common.clock import monotonic
 from ...common.encryption import KeyFile, UnusableKey
 from ..api import ArchiveConfig
 from ..telemetry.measures import read_last_backup
 from ..threads import Stopped, Worker
-from .archive_keys import NOTE
+from .archive_keys import NOTE, note_encryption
 
 CHECK_INTERVAL_SECONDS = 60.0
 """The interval at which a follower checks that the leader's newest segment is visible in the storage."""
@@ -69,7 +68,10 @@ class StorageCheck:
 
 
 class KeyWatch:
-    """This machine's public keys, and the kept files that they cannot open. Only the ``worker`` reads files."""
+    """This machine's public keys, and the kept files that they cannot open. Only the ``worker`` reads files.
+
+    ``encrypts`` says whether the site has ever encrypted. The members tell each other, so that a newcomer knows too.
+    """
 
     def __init__(self, worker: Worker, key: KeyFile, config: ArchiveConfig, folder: Path) -> None:
         self.worker, self._key, self._config, self._folder = worker, key, config, folder
@@ -77,28 +79,29 @@ class KeyWatch:
         self._searched: object = None
         self._keys: list[str] | str = []
         self.unopened: list[str] = []
+        self.encrypts = False
 
     def own(self) -> list[str] | str:
         """Return the keys, or the reason why their file cannot be used."""
         blocks = monotonic() - self._reading_since > READ_INTERVAL_SECONDS
         return f"it is still waiting to read the backup key {self._key.path}" if blocks else self._keys
 
-    def tick(self, archive: str | None) -> None:
-        """Start a look, if one is due. If the storage fails, the archiver says so."""
+    def tick(self, archive: str | None, others: Callable[[], Mapping[str, Mapping[str, Any]]]) -> None:
+        """Start a look, if one is due. ``others()`` has the members' reports. The archiver names a failed storage."""
         if monotonic() >= self._due:
-            self._due = inf
-            self.worker.run(lambda: self._look(archive), lambda _: setattr(self, "_due", monotonic() + 1))
+            self._due, told = inf, any(report.get("encrypts") for report in others().values())
+            self.worker.run(lambda: self._look(archive, told=told), lambda _: setattr(self, "_due", monotonic() + 1))
 
-    def _look(self, archive: str | None) -> None:
+    def _look(self, archive: str | None, *, told: bool) -> None:
         self._reading_since = min(self._reading_since, began := monotonic())
         try:
             self._keys = self._key.public_keys()
         except UnusableKey as error:
             self._keys = str(error)
         self._reading_since = inf
-        if self._keys and isinstance(self._keys, list) and not (self._folder / NOTE).exists():
-            with suppress(OSError):  # the disk is full
-                files.put(self._folder / NOTE, "", durable=False)
+        if told or (self._keys and isinstance(self._keys, list)):
+            note_encryption(self._folder)
+        self.encrypts = (self._folder / NOTE).exists()
         state = self._keys, archive, read_last_backup(self._folder)
         if state != self._searched or began > self._search_due:
             self._searched, self._search_due = state, began + CHECK_INTERVAL_SECONDS

@@ -11,8 +11,10 @@ import pytest
 from django.core.management.base import CommandError
 
 from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.backups.taking import BackupFailed, take_backup
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive_watch
+from django_raftsqlite.node.log.archive_keys import NOTE
 from django_raftsqlite.node.registry import close_node
 from django_raftsqlite.verdict import findings_of
 from tests.support.nodes import Cluster, cluster, eventually, read, write
@@ -70,3 +72,15 @@ def test_every_member_names_the_machine_that_does_not_share_the_storage(tmp_path
         eventually(lambda: named() == [[trio.peers[odd]]] * 3, "all members name the machine without the mount")
         mounted[odd] = shared
         eventually(lambda: named() == [[]] * 3, "the mount is back")
+
+
+def test_a_member_that_never_had_the_key_learns_that_its_site_has_encrypted(tmp_path):
+    place = Folder(tmp_path / "new storage")
+    with closing(Cluster(tmp_path, 3, durable=False)) as trio:
+        for number, config in enumerate(trio.configs):
+            trio.configs[number] = replace(config, archive=ArchiveConfig(lambda: place, 0.05, 10**6))
+            trio.restart(number)
+        (trio.configs[0].folder / NOTE).touch()
+        eventually(lambda: all((each.folder / NOTE).exists() for each in trio.configs), "all members remember", 10)
+        with pytest.raises(BackupFailed, match="--stop-encrypting"):
+            take_backup("default", trio.configs[1], place)
