@@ -7,14 +7,14 @@ import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
-from functools import cache
+from functools import cache, partial
 from itertools import dropwhile, pairwise
 from math import inf
 from typing import NamedTuple
 
 from ..common.clock import monotonic
 from ..common.encryption import MAGIC, NO_KEY, KeyFile, UnusableKey
-from ..node.api import ArchiveConfig
+from ..node.api import ArchiveConfig, NodeConfig
 from ..node.log.archive_keys import TURNED_OFF, holds_encrypted, marks_of
 from ..node.log.archive_segments import (
     BLOCK_BITS,
@@ -31,8 +31,8 @@ from ..sqlite.entry import ItemKind, decode_entry
 from ..sqlite.replay.aborts import Abort, aborts_in
 from .keeping import find_backups
 from .manifest import Manifest
-from .ownership import Left, Owner, OwnerDescription
-from .places import Place
+from .ownership import Left, Owner, OwnerDescription, owner_of
+from .places import OpenStorage, Place
 
 logger = logging.getLogger("django_raftsqlite.backups")
 
@@ -275,28 +275,40 @@ def _overlaps(names: Iterable[SegmentName]) -> dict[SegmentName, list[SegmentNam
     return found
 
 
-def unopened(place: Place, key: KeyFile, current: str | None, samples: int = 256) -> list[str]:
-    """Describe each backup, and each series of segments, that ``key`` cannot open. Raises PlaceError.
+def unopened_in_archive(config: NodeConfig) -> list[str]:
+    """Describe the files in the archive's storage that the node's keys cannot open. Raises PlaceError, apsw.Error."""
+    assert config.archive is not None and isinstance(config.archive.open, OpenStorage)
+    alias, search = config.archive.open.alias, partial(unopened, config.archive.open(), config.backup_key)
+    # The owner only rules files out, so the database is seldom read.
+    return [*search(owner_of(config, alias)).values()] if search(Owner(alias)) else []
 
-    ``current`` names the database's archive. Its predecessors' files count, but not those of a site that has taken
-    backups beside it. Of the segments that 0.9.0 wrote, without marks of their keys, only ``samples`` are tried.
+
+def unopened(place: Place, key: KeyFile, owner: Owner, samples: int = 256) -> dict[str, str]:
+    """Describe each backup, and each series of segments, that ``key`` cannot open, by its name. Raises PlaceError.
+
+    The files of the owner's predecessors count, but not those that surely belong to a site that has taken backups
+    beside it. Of the segments that 0.9.0 wrote, without marks of their keys, only ``samples`` are tried.
     """
     try:
         keys, names = (key := key.loaded()).public_keys(), place.names()
     except UnusableKey:  # it opens nothing
-        return unopened(place, NO_KEY, current, samples)
+        return unopened(place, NO_KEY, owner, samples)
     manifests = [each.manifest for each in find_backups(place) if each.manifest is not None]
-    own = {each.origin for each in manifests if current is not None and each.archive == current}
-    others = {each.origin for each in dropwhile(lambda each: each.origin not in own, manifests)} - own
-    closed = [each for each in manifests if each.key not in (None, *keys)]
-    found = [f"{each.file} needs the key {each.key}" for each in closed if each.origin not in others]
+    later = dropwhile(lambda each: owner.whose(each) is not OwnerDescription.OWN, manifests)
+    others = {each.origin for each in later if owner.whose(each) is OwnerDescription.OTHER}
+    foreign = {each for each in manifests if each.origin in others} - {*owner.restorable(manifests)}
+    closed = [each for each in manifests if each.key not in (None, *keys) and each not in foreign]
+    found = {each.file: f"{each.file} needs the key {each.key}" for each in closed}
+    theirs = {each.archive for each in foreign} - {each.archive for each in owner.restorable(manifests)}
     for archive in archives_in(place) if TURNED_OFF in names or holds_encrypted(place, names) else ():
-        if not any(each.archive == archive.hex() and each.origin in others for each in manifests):
-            found += _unopened_segments(place, archive, marks_of(names, archive), key, samples)
+        if archive.hex() not in theirs:
+            found.update(_unopened_segments(place, archive, marks_of(names, archive), key, samples))
     return found
 
 
-def _unopened_segments(place: Place, archive: bytes, marks: dict[int, str], key: KeyFile, most: int) -> Iterator[str]:
+def _unopened_segments(
+    place: Place, archive: bytes, marks: dict[int, str], key: KeyFile, most: int
+) -> Iterator[tuple[str, str]]:
     """Try the segments at the ends and around each mark, and search between two that differ. There may be 100,000."""
     names = Log(place, archive.hex()).segments()
 
@@ -312,11 +324,11 @@ def _unopened_segments(place: Place, archive: bytes, marks: dict[int, str], key:
     for low, high in pairwise(sorted(tried)):
         if opens(low) != opens(high):
             starts.append(bisect_left(range(high), True, low, key=lambda each: opens(each) != opens(starts[-1])))
-    for start, end in pairwise([*starts, len(names)]):
+    for start, end in pairwise(sorted({*starts, *marked})):
         if not opens(start):
             first, last = names[start].first, names[end - 1].last
             needed = ["another key", *(f"the key {each}" for index, each in marks.items() if index <= first)][-1]
-            yield f"the segments {first} to {last} in {folder_of(archive)} need {needed}"
+            yield names[start].path(archive), f"the segments {first} to {last} in {folder_of(archive)} need {needed}"
 
 
 def prune_archive(backups: Iterable[Manifest], archive: Place, owner: Owner, key: KeyFile = NO_KEY) -> int:

@@ -56,7 +56,7 @@ class Drill:
         """Restore the newest state, and replay the archive between the two newest backups. Raises RestoreFailed."""
         with restore_errors(), self._scratch() as folder:
             for place in {str(each): each for each in (self.place, self.archive) if each}.values():
-                if lost := unopened(place, self.key.loaded(), self.owner.archive, samples=2**63):
+                if lost := unopened(place, self.key.loaded(), self.owner, samples=2**63).values():
                     raise RestoreFailed(f"some files in {place} cannot be opened: {'; '.join(lost)}. {FIND_KEY}")
             names, found = set(self.place.names()), find_backups(self.place)
             newest = choose(found, self.place, self.owner, None)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from django.conf import settings
 
-from ..backups.archived_log import unopened
+from ..backups.archived_log import unopened_in_archive
 from ..backups.places import OpenStorage
 from ..backups.taking import back_up_after_switch
 from ..common.encryption import NO_KEY, KeyFile
@@ -53,7 +53,8 @@ def read_archive(given: Given) -> ArchiveConfig | None:
         where, fault = '["hold"]', f"is {hold!r}."
         advice = f"Write a number of bytes, 0 or more, such as {HOLD}."
     else:
-        return ArchiveConfig(OpenStorage(storage, given.alias), float(interval), hold, unopened, back_up_after_switch)
+        place = OpenStorage(storage, given.alias)
+        return ArchiveConfig(place, float(interval), hold, unopened_in_archive, back_up_after_switch)
     given.problem("E005", f'["OPTIONS"]["archive"]{where}', fault, advice)
     return None
 

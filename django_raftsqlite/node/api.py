@@ -84,7 +84,7 @@ class ArchiveConfig:
     open: Callable[[], ArchiveStore]
     interval: float
     hold: int
-    unopened: Callable[[ArchiveStore, KeyFile, str | None], list[str]] = field(default=lambda *_: [], compare=False)
+    unopened: Callable[[NodeConfig], list[str]] = field(default=lambda _: [], compare=False)
     back_up: Callable[[NodeConfig, int], object] | None = field(default=None, compare=False)
 
 

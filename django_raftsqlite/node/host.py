@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -260,6 +261,7 @@ class HostedNode(Calls):
                 leader=leader,
                 name=name,
                 key=config.backup_key,
+                unopened=partial(config.archive.unopened, config),
             )
         )
         self._maintenance = Maintenance(

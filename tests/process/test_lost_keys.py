@@ -145,6 +145,8 @@ class Operator:
 
         eventually(lambda: names_the_same(status()), "the status names the files that stay closed", 60)
         eventually(lambda: names_the_same(site("raft(['backups'])")[1]), "the list names them")
+        listed = json.loads(site("raft(['backups', '--format=json'])")[1])
+        assert names_the_same(" ".join(each["problem"] or "" for each in listed))
         if self.unopened(machine):
             assert "cannot open some kept files" in site.raft("status")
             said = site.raft("drill", status=1)

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 from ...backups.archived_log import unopened
-from ...backups.keeping import adopt, find_backups
+from ...backups.keeping import Found, adopt, find_backups
 from ...backups.places import Place
 from ...common.encryption import FIND_KEY
 from ...node.registry import open_node
@@ -37,7 +37,7 @@ def add(verbs: Verbs) -> None:
 def run(context: Context) -> None:
     """List the backups, or adopt those that ``--adopt`` names."""
     if context.options["adopt"] is not None:
-        _adopt(context, destination(context, reading=True)[0], context.options["adopt"])
+        _adopt(context, _place(context), context.options["adopt"])
         return
     clusters = covered(context)
     if context.options["format"] == "json":
@@ -47,23 +47,30 @@ def run(context: Context) -> None:
     tell_left_out(context, "backups", [each.alias for each in clusters])
 
 
+def _place(context: Context) -> Place:
+    return destination(context, reading=True)[0]
+
+
 def _described(context: Context) -> list[dict[str, Any]]:
-    owner = owner_for(context)
+    """Describe each file. A series of segments is listed only if its key is missing, under its first one's name."""
+    place, owner = _place(context), owner_for(context)
+    found, lost = find_backups(place), unopened(place, context.config.backup_key, owner)
+    found += [Found(name, None) for name in sorted(lost.keys() - {each.name for each in found})]
     return [
         {
             "name": each.name,
-            "problem": each.problem,
+            "problem": each.problem or lost.get(each.name),
             "of": each.manifest and owner.whose(each.manifest).value,
             "manifest": each.manifest and asdict(each.manifest),
             "alias": context.alias,
         }
-        for each in find_backups(destination(context, reading=True)[0])
+        for each in found
     ]
 
 
 @backup_errors()
 def _list(context: Context) -> None:
-    place, _ = destination(context, reading=True)
+    place = _place(context)
     found, owner = find_backups(place), owner_for(context)
     if not names_place(context):
         context.write(f"{context.alias}, in {place}:")
@@ -83,7 +90,7 @@ def _list(context: Context) -> None:
             context.write(f"{each.name} is not a backup: {each.problem}")
         elif context.config.backup_key and each.manifest.key is None:
             context.write(f"{each.name} is not encrypted")
-    if lost := unopened(place, context.config.backup_key, owner.archive):
+    if lost := unopened(place, context.config.backup_key, owner).values():
         context.write("\n  ".join(["This machine's keys cannot open these files:", *lost]) + f"\n{FIND_KEY}")
 
 

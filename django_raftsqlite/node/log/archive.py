@@ -101,6 +101,7 @@ class Archiver(NodePart):
         leader: Leader,
         name: str,
         key: KeyFile = NO_KEY,
+        unopened: Callable[[], list[str]] = list,
     ) -> None:
         self._driver = driver
         self._member_reports = member_reports
@@ -128,7 +129,7 @@ class Archiver(NodePart):
         self._check = StorageCheck(self._worker, self._touch)
         self._drills = Drills(driver.config.log.parent)
         self._key, self._folder = key, driver.config.log.parent
-        self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, config, self._folder)
+        self._key_watch = KeyWatch(Worker(f"raftsqlite-keys {name}", driver), key, unopened, self._folder)
         self.archived: int | None = None
         self.gap: int | None = None
         self.problem: str | None = None

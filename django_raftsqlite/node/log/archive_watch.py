@@ -10,7 +10,6 @@ from typing import Any
 
 from ...common.clock import monotonic
 from ...common.encryption import KeyFile, UnusableKey
-from ..api import ArchiveConfig
 from ..telemetry.measures import read_last_backup
 from ..threads import Stopped, Worker
 from .archive_keys import NOTE, note_encryption
@@ -73,8 +72,8 @@ class KeyWatch:
     ``encrypts`` says whether the site has ever encrypted. The members tell each other, so that a newcomer knows too.
     """
 
-    def __init__(self, worker: Worker, key: KeyFile, config: ArchiveConfig, folder: Path) -> None:
-        self.worker, self._key, self._config, self._folder = worker, key, config, folder
+    def __init__(self, worker: Worker, key: KeyFile, search: Callable[[], list[str]], folder: Path) -> None:
+        self.worker, self._key, self._search, self._folder = worker, key, search, folder
         self._due, self._search_due, self._reading_since = 0.0, 0.0, -inf if key else inf
         self._searched: object = None
         self._keys: list[str] | str = []
@@ -105,7 +104,7 @@ class KeyWatch:
         state = self._keys, archive, read_last_backup(self._folder)
         if state != self._searched or began > self._search_due:
             self._searched, self._search_due = state, began + CHECK_INTERVAL_SECONDS
-            self.unopened = self._config.unopened(self._config.open(), self._key, archive)
+            self.unopened = self._search()
             # A warning should end soon after its files are removed, but a large storage takes long to search.
             self._search_due = began + (3 + 20 * (monotonic() - began) if self.unopened else SEARCH_INTERVAL_SECONDS)
 

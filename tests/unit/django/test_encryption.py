@@ -12,6 +12,7 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 
 from django_raftsqlite.backups.archived_log import Log, unopened
+from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder
 from django_raftsqlite.common.encryption import KeyFile, UnusableKey, new_key
 from django_raftsqlite.configuration import configure
@@ -102,7 +103,17 @@ def test_exactly_the_segments_of_a_missing_key_are_named_without_reading_all(key
             index += 1
     read, opened = [], place.open
     monkeypatch.setattr(place, "open", lambda name: read.append(name) or opened(name))
-    found = "\n".join(unopened(place, key, None, samples=10))
+    found = "\n".join(unopened(place, key, Owner("default"), samples=10).values())
     assert re.findall(r"(\d+) to (\d+)", found) == lost
     assert found.count(old.public_keys()[0]) == 3 * marked
     assert len(read) < (12 if marked else 45)
+
+
+def test_each_of_two_missing_keys_is_named_with_its_own_segments(key, tmp_path):
+    place, archive, lost = Folder(tmp_path / "kept"), bytes(16), [KeyFile(tmp_path, new_key()) for _ in range(2)]
+    for index, each in enumerate(lost, 1):
+        name, data = encode_segment(archive, [(index, 1, b"")])
+        mark_key(place, archive, index, each.public_keys()[0])
+        place.write(name.path(archive), io.BytesIO(each.encrypted(data)), int)
+    found = re.findall(r"to (\d) .*? the key (age1\w+)", "\n".join(unopened(place, key, Owner("default")).values()))
+    assert found == [("1", *lost[0].public_keys()), ("2", *lost[1].public_keys())]

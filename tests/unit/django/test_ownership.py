@@ -17,6 +17,7 @@ from django_raftsqlite.backups.keeping import find_backups
 from django_raftsqlite.backups.manifest import Manifest
 from django_raftsqlite.backups.ownership import Owner, OwnerDescription, owner_of
 from django_raftsqlite.backups.places import Folder
+from django_raftsqlite.common.encryption import KeyFile, new_key
 from django_raftsqlite.management.text import render
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.registry import close_node, open_node
@@ -170,6 +171,26 @@ def test_backups_that_name_no_database_are_listed_restored_and_not_removed(site:
     command(upgraded, "backups", str(kept), "--adopt", f"{old[0]}.json", old[1])
     newest = back_up(upgraded, kept, "--keep", "1")
     assert names(kept) == {old[2], newest}
+
+
+@pytest.mark.parametrize("how", ["without a leader", "adopted"])
+def test_a_backup_without_its_key_is_named_unless_it_is_surely_another_sites(site, kept, tmp_path, how) -> None:
+    def problems():
+        return {each["name"]: each["problem"] for each in json.loads(command(own, "backups", str(kept), *as_json))}
+
+    as_json = "--format", "json"
+    own = site("own", archive=ArchiveConfig(lambda: Folder(kept), 0.05, 10**6))
+    first = back_up(own, kept)
+    other = back_up(site("other", backup_key=KeyFile(tmp_path, new_key())), kept)
+    assert problems() == {first: None, other: None}
+    if how == "adopted":
+        command(own, "backups", str(kept), "--adopt", other)
+    else:  # and in an archive that has ended since
+        manifest = kept / f"{other}.json"
+        manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"database": None, "archive": "0" * 32}))
+    assert f"{other} needs the key age1" in problems()[other]
+    with pytest.raises(CommandError, match=f"{other} needs the key"):
+        command(own, "drill", str(kept))
 
 
 def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: Site, kept: Path) -> None:
