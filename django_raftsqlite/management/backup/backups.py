@@ -82,7 +82,14 @@ def owner_for(context: Context) -> Owner:
         raise CommandError(f"{context.config.name} cannot be read: {error}") from error
 
 
-def destination(context: Context, *, reading: bool = False) -> tuple[Place, str | None]:
+def named_path(text: str) -> Path:
+    """Return the path of a DEST or SOURCE. Raises CommandError."""
+    if not text:  # it may come from a variable that is not set
+        raise CommandError('the name of the directory is empty: write "." for the current one')
+    return Path(text).absolute()
+
+
+def destination(context: Context) -> tuple[Place, str | None]:
     """Return the place that DEST or ``--storage`` names, and the file's name if one was given.
 
     Without either, the place is the archive's storage.
@@ -99,11 +106,11 @@ def destination(context: Context, *, reading: bool = False) -> tuple[Place, str 
             'give a destination: a DEST, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
             f"{context.alias}"
         )
-    path = Path(dest).absolute()
+    path = named_path(dest)
     if path.is_dir():
         return Folder(path, context.config.mode), None
-    if reading or not path.parent.is_dir() or dest.endswith("/"):
-        raise CommandError(f"there is no directory {path if reading or dest.endswith('/') else path.parent}")
+    if not path.parent.is_dir() or dest.endswith("/"):
+        raise CommandError(f"there is no directory {path if dest.endswith('/') else path.parent}")
     return Folder(path.parent, context.config.mode), path.name
 
 

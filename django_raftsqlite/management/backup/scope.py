@@ -18,6 +18,7 @@ from ...node.log.archive_segments import ROOT
 from ...sqlite.file.recognition import explain_non_database
 from ...status import aliases
 from ..context import Context, configuration_of
+from .backups import named_path
 from .nightly import archived_aliases
 
 
@@ -95,17 +96,17 @@ def source(context: Context) -> tuple[Place, str | None]:
 
     Without either, the place is the archive's storage.
     """
-    named, storage = context.options.get("source"), context.options.get("storage")
+    named, storage = context.options.get("source", context.options.get("dest")), context.options.get("storage")
     if storage is not None:
         return storage_place(storage, context.alias), named
     if named is None:
         if context.config.archive is not None:
             return context.config.archive.open(), None
         raise CommandError(
-            f'name what to restore: a SOURCE, or --storage with one of STORAGES. OPTIONS["archive"] is not set for '
-            f"{context.alias}"
+            "name what to restore or list: a path, or --storage with one of STORAGES. "
+            f'OPTIONS["archive"] is not set for {context.alias}'
         )
-    path = Path(named).absolute()
+    path = named_path(named)
     if path.is_dir():
         within = path / "raftsqlite" / context.alias  # as in a copy of a whole storage
         return Folder(within if within.is_dir() and not any(path.glob(f"*.sqlite3*{SUFFIX}")) else path), None

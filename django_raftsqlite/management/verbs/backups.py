@@ -7,14 +7,16 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
+from django.core.management.base import CommandError
+
 from ...backups.archived_log import unopened
 from ...backups.keeping import Found, adopt, find_backups
 from ...backups.places import Place
 from ...common.encryption import FIND_KEY
 from ...node.registry import open_node
 from ..arguments import ARCHIVED, Verbs, add_database, add_format
-from ..backup.backups import add_storage, backup_errors, destination, owner_for
-from ..backup.scope import covered, for_each, names_place, tell_left_out
+from ..backup.backups import add_storage, backup_errors, owner_for
+from ..backup.scope import covered, for_each, names_place, source, tell_left_out
 from ..context import Context
 from ..text import table
 
@@ -48,7 +50,10 @@ def run(context: Context) -> None:
 
 
 def _place(context: Context) -> Place:
-    return destination(context, reading=True)[0]
+    place, name = source(context)
+    if name is not None:
+        raise CommandError(f"there is no directory {context.options['dest']} in which to list backups")
+    return place
 
 
 def _described(context: Context) -> list[dict[str, Any]]:

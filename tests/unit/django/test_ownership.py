@@ -193,6 +193,15 @@ def test_a_backup_without_its_key_is_named_unless_it_is_surely_another_sites(sit
         command(own, "drill", str(kept))
 
 
+def test_the_list_finds_what_a_restore_finds_and_an_empty_variable_names_no_directory(site, kept) -> None:
+    (within := kept / "raftsqlite/default").mkdir(parents=True)
+    name = back_up(own := site("own"), within)
+    assert name in command(own, "backups", str(kept))
+    for verb in ("backup", "backups", "restore", "drill"):
+        with pytest.raises(CommandError, match="is empty"):
+            command(own, verb, "")
+
+
 def test_a_backup_that_the_database_could_not_be_told_of_is_taken_and_stays(site: Site, kept: Path) -> None:
     """While a member runs the first release; or while somebody's transaction keeps all others from writing."""
     old = site("old", protocols=(1, 2))
