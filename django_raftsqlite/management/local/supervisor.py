@@ -6,6 +6,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 
 from ...common.clock import monotonic
 from ...common.shortages import outlives_shortages
@@ -62,10 +63,10 @@ class Supervisor:
         self._restart = restart
         self._afterwards = deque(afterwards)
         self._done = done
-        self._watch = _Watch(list(self._programs), probe, poll)
-        self._poll = poll
+        self._probe, self._poll = probe, poll
+        self._reports: dict[str, Report | None] = dict.fromkeys(self._programs)  # the probing thread sets the values
+        self._over = threading.Event()
         self._children = Children(show, announce)
-        self._roll = _Roll()
         self._leader: tuple[str, int] | None = None
         self._stops = 0
         self._roll_asked = False
@@ -82,7 +83,8 @@ class Supervisor:
 
     def run(self) -> int:
         """Supervise the children. Return 0 after :meth:`stop`, or 1 if all have ended and none is restarted."""
-        self._watch.start()
+        probing = threading.Thread(target=self._probe_all, name="cluster watch", daemon=True)
+        probing.start()
         try:
             for program in self._programs.values():
                 self._children.start(program)
@@ -91,16 +93,33 @@ class Supervisor:
                     self._announce("no node is left")
                     return 1
                 self._step()
+                if self._roll_asked:
+                    self._roll_asked = False
+                    self._restart_all()
             return 0
         finally:
             self._children.close(STOP_GRACE_SECONDS, lambda: self._stops > 1)
-            self._watch.stop()
+            self._over.set()
+            probing.join()
+
+    @outlives_shortages
+    def _probe_all(self) -> None:
+        while not self._over.wait(self._poll):
+            for name in self._programs:
+                self._reports[name] = self._probe(name)
 
     def _step(self) -> None:
         for child, status in self._children.wait(self._poll):
             self._on_exit(child, status)
         self._announce_leader()
-        self._advance_roll(monotonic())
+
+    def _step_until(self, done: Callable[[], bool], seconds: float, unless: Callable[[], bool] = bool) -> bool:
+        deadline = monotonic() + seconds
+        while not done():
+            if unless() or self._stops or monotonic() > deadline:
+                return False
+            self._step()
+        return True
 
     def _on_exit(self, child: Child, status: int) -> None:
         name = child.program.name
@@ -114,11 +133,10 @@ class Supervisor:
             self._announce(f"{name} (pid {child.pid}) {describe_exit(status)}; it is not restarted")
 
     def _announce_leader(self) -> None:
-        known = [(report.term, report.leader) for report in self._watch.reports().values() if report.leader]
+        known = [(report.term, report.leader) for report in self._reports.values() if report and report.leader]
         if not known:
             return
         term, leader = max(known)
-        assert leader is not None
         before = self._leader
         if before is None or term > before[1]:
             self._leader = (leader, term)
@@ -139,108 +157,37 @@ class Supervisor:
             self._afterwards.clear()
             self._announce(f"{name} {describe_exit(status)}")
 
-    def _advance_roll(self, now: float) -> None:
-        roll = self._roll
-        if not roll.active:
-            if not self._roll_asked:
-                return
-            self._roll_asked = False
-            roll.begin(list(self._programs))
-        if roll.current is None:
+    def _restart_all(self) -> None:
+        remaining = list(self._programs)
+        while remaining and not self._stops:
             leader = self._leader[0] if self._leader else None
-            name = roll.choose(leader)
-            if name is None:
-                self._announce("every node runs the new code")
+            name = next((each for each in remaining if each != leader), remaining[0])
+            remaining.remove(name)
+            if not self._restart_one(name) and not self._stops:
+                self._announce(
+                    f"{name} did not come back: the nodes not restarted yet keep the old code; fix it and save again"
+                )
                 return
-            self._announce(f"restarting {name}")
-            roll.target = max((report.commit_index for report in self._watch.reports().values()), default=0)
-            roll.deadline = now + STOP_GRACE_SECONDS
-            if (child := self._children.running.get(name)) is not None:
-                child.interrupt()
-            roll.restarted = False
-        elif not roll.restarted:
-            child = self._children.running.get(roll.current)
-            if child is None:
-                self._children.start_afresh(self._programs[roll.current])
-                roll.restarted, roll.deadline = True, now + RETURN_GRACE_SECONDS
-            elif now > roll.deadline:
-                child.kill()
-        else:
-            self._await_return(roll.current, now)
+        if not self._stops:
+            self._announce("every node runs the new code")
 
-    def _await_return(self, name: str, now: float) -> None:
-        child = self._children.running.get(name)
-        report = self._watch.reports().get(name)
-        if child is None or now > self._roll.deadline:
-            self._roll.abandon()
-            self._announce(
-                f"{name} did not come back: the nodes not restarted yet keep the old code; fix it and save again"
-            )
-        elif (
-            report is not None
-            and report.asked > child.started
-            and report.serving
-            and report.leader is not None
-            and report.applied_index >= self._roll.target
-        ):
-            self._roll.current = None
+    def _restart_one(self, name: str) -> bool:
+        """Restart a child, and return whether it serves again and has caught up."""
+        self._announce(f"restarting {name}")
+        running = self._children.running
+        target = max((report.commit_index for report in self._reports.values() if report), default=0)
+        for end, seconds in (Child.interrupt, STOP_GRACE_SECONDS), (Child.kill, inf):
+            if name in running and not self._stops:
+                end(running[name])
+                self._step_until(lambda: name not in running, seconds)
+        if self._stops:
+            return False
+        self._children.start_afresh(self._programs[name])
 
+        def is_back() -> bool:
+            child, report = running.get(name), self._reports[name]
+            if child is None or report is None or report.asked <= child.started:
+                return False
+            return report.serving and report.leader is not None and report.applied_index >= target
 
-class _Roll:
-    """The state of a rolling restart: the names to come, and the one that is being restarted."""
-
-    def __init__(self) -> None:
-        self.remaining: list[str] = []
-        self.active = False
-        self.current: str | None = None
-        self.restarted = False
-        self.deadline = 0.0
-        self.target = 0
-
-    def begin(self, names: list[str]) -> None:
-        self.remaining, self.active, self.current = names, True, None
-
-    def choose(self, leader: str | None) -> str | None:
-        """Return the next node to restart, with the leader last, or None when all are done."""
-        if not self.remaining:
-            self.abandon()
-            return None
-        self.current = next((name for name in self.remaining if name != leader), self.remaining[0])
-        self.remaining.remove(self.current)
-        return self.current
-
-    def abandon(self) -> None:
-        self.remaining, self.active, self.current = [], False, None
-
-
-class _Watch:
-    """A thread that polls every node, and keeps the newest reports for the supervisor's thread."""
-
-    def __init__(self, names: Sequence[str], probe: Callable[[str], Report | None], poll: float) -> None:
-        self._names, self._probe, self._poll = names, probe, poll
-        self._reports: dict[str, Report] = {}
-        self._lock = threading.Lock()
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="cluster watch", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        self._over.set()
-        self._thread.join()
-
-    def reports(self) -> dict[str, Report]:
-        with self._lock:
-            return dict(self._reports)
-
-    @outlives_shortages
-    def _run(self) -> None:
-        while not self._over.wait(self._poll):
-            for name in self._names:
-                report = self._probe(name)
-                with self._lock:
-                    if report is None:
-                        self._reports.pop(name, None)
-                    else:
-                        self._reports[name] = report
+        return self._step_until(is_back, RETURN_GRACE_SECONDS, unless=lambda: name not in running)
