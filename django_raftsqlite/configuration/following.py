@@ -43,7 +43,7 @@ Databases = Mapping[str, MutableMapping[str, Any]]
 
 def followed_by(alias: str, databases: Databases | None = None) -> str | None:
     """Return the alias that ``alias`` follows, or None. ``databases`` is the project's DATABASES by default."""
-    follows = _options(alias, connections.settings if databases is None else databases).get("follows")
+    follows = _options(alias, databases).get("follows")
     return follows if isinstance(follows, str) and follows != alias else None
 
 
@@ -55,7 +55,6 @@ def with_followers(alias: str, databases: Databases | None = None) -> list[str]:
 
 def port_offset(alias: str, databases: Databases | None = None) -> int:
     """Return how far the ports of ``alias`` are from those of its first group; 0 if it follows none."""
-    databases = connections.settings if databases is None else databases
     if followed_by(alias, databases) is None:
         return 0
     offset = _options(alias, databases).get("port_offset")
@@ -170,8 +169,8 @@ def _read_offset(given: Given, follows: str, databases: Databases) -> int:
     return int(offset)
 
 
-def _options(alias: str, databases: Databases) -> Mapping[str, Any]:
-    settings_dict = databases.get(alias)
+def _options(alias: str, databases: Databases | None) -> Mapping[str, Any]:
+    settings_dict = (connections.settings if databases is None else databases).get(alias)
     if settings_dict is None or settings_dict.get("ENGINE", ENGINE) != ENGINE:
         return {}
     with suppress(ImproperlyConfigured):  # reported when that alias is used or checked

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from ..common.wording import suggest
+
+T = TypeVar("T", bound=str)
 
 OPTIONS = (
     "node",
@@ -89,6 +91,21 @@ class Given:
         """Report ``option``: a name of :data:`OPTIONS`, or else the path below the alias, such as ``["NAME"]``."""
         path = f'{self.path}["OPTIONS"]["{option}"]' if option in OPTIONS else f"{self.path}{option}"
         self.problems.append(Problem(number, path, text, advice))
+
+    def choice(self, number: str, option: str, choices: Sequence[T], advice: str, word: object = None) -> T | None:
+        """Return an option that must be one of ``choices``, or else None. ``word`` is its normalized value."""
+        value = self.option(option)
+        found = next((each for each in choices if each == (word or value)), None)
+        if found is None and value is not None:
+            self.problem(number, option, f"is {value!r}.{suggest(word or str(value).lower(), choices)}", advice)
+        return found
+
+    def flag(self, number: str, option: str, *, default: bool, advice: str = "Write True or False.") -> bool:
+        """Return an option that must be a truth value."""
+        value = self.option(option)
+        if not isinstance(value, bool | None):
+            self.problem(number, option, f"is {value!r}.", advice)
+        return value if isinstance(value, bool) else default
 
     def has_problem(self, number: str) -> bool:
         """Return whether one of this number was reported."""

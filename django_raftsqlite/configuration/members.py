@@ -37,17 +37,11 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
     if peers is None or join is not None or is_url(peers):
         own = node if good else LOCALHOST
         return own, (own,) if join is None and peers is None else ()
-    if not isinstance(peers, list | tuple) or not peers:
-        given.problem(
-            "E003",
-            "peers",
-            f"is {kind(peers)}." if peers else "is empty.",
-            'Write a list of all voting members, this node included, such as ["127.0.0.1:7101", "127.0.0.1:7102", '
-            '"127.0.0.1:7103"]; leave it out for a standalone node.',
-        )
-        return LOCALHOST, (LOCALHOST,)
-    faulty = [peer for peer in peers if not _check_address(given, "peers", peer)]
-    if faulty or not good:
+    advice = (
+        'Write a list of all voting members, this node included, such as ["127.0.0.1:7101", "127.0.0.1:7102", '
+        '"127.0.0.1:7103"]; leave it out for a standalone node.'
+    )
+    if not _check_list(given, "peers", advice) or not good:
         return LOCALHOST, (LOCALHOST,)
     doubled = sorted({peer for peer in peers if list(peers).count(peer) > 1})
     if doubled:
@@ -66,18 +60,10 @@ def read_members(given: Given) -> tuple[str, tuple[str, ...]]:
 def read_join(given: Given, node: str) -> tuple[str, ...]:
     """Return the members that ``node`` asks to be admitted; empty where it begins a group or looks them up."""
     join = given.option("join")
-    if join is None or is_url(join):
+    advice = 'Write a list of one member or more, such as ["127.0.0.1:7101"].'
+    if join is None or is_url(join) or not _check_list(given, "join", advice):
         return ()
-    if not isinstance(join, list | tuple) or not join:
-        given.problem(
-            "E003",
-            "join",
-            f"is {kind(join)}." if join else "is empty.",
-            'Write a list of one member or more, such as ["127.0.0.1:7101"].',
-        )
-        return ()
-    faulty = [member for member in join if not _check_address(given, "join", member)]
-    if not faulty and node in join:
+    if node in join:
         given.problem(
             "E003", "join", f"names this node itself, {node!r}.", "Write the address of a member of the cluster."
         )
@@ -109,6 +95,14 @@ def read_learner(given: Given) -> bool:
             'Write "join": ["the address of a member"] in place of "peers".',
         )
     return bool(role == "learner")
+
+
+def _check_list(given: Given, option: str, advice: str) -> bool:
+    members = given.option(option)
+    if not isinstance(members, list | tuple) or not members:
+        given.problem("E003", option, f"is {kind(members)}." if members else "is empty.", advice)
+        return False
+    return not [member for member in members if not _check_address(given, option, member)]  # each is reported
 
 
 def _check_address(given: Given, option: str, address: object) -> bool:

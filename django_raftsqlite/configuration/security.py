@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from ..common import files
 from ..common.addresses import is_loopback, parse_address
@@ -36,7 +37,7 @@ def read_credentials(given: Given) -> tuple[Secrets | None, TLSFiles | None]:
     secrets = None if secret is None else Secrets(given, secret)
     if given.has_problem("E004"):
         secrets = None
-    return secrets, None if tls is None else TLS(given, tls).files
+    return secrets, None if tls is None else _read_tls(given, tls)
 
 
 def check_security(
@@ -149,51 +150,40 @@ class Secrets:
         return None
 
 
-class TLS:
-    """``OPTIONS["tls"]``: ``files``, or None after a fault. ``authority`` may be a list: all are believed."""
+def _read_tls(given: Given, value: object) -> TLSFiles | None:
+    """Return the files of ``OPTIONS["tls"]``, or None after a fault. Of a list of authorities, all are trusted."""
 
-    def __init__(self, given: Given, value: object) -> None:
-        self._given = given
-        self.files: TLSFiles | None = None
-        if not isinstance(value, Mapping):
-            self._fault("", f"is {kind(value)}.")
-            return
-        for key in value:
-            if key not in _FILES:
-                self._fault("", f"has the unknown key {key!r}.{suggest(str(key), _FILES)}")
-        certificate, key_file = (self._path(f'["{name}"]', value.get(name)) for name in ("certificate", "key"))
-        authority = self._authorities(value.get("authority"))
-        if certificate is not None and key_file is not None and authority:
-            self.files = TLSFiles(certificate=certificate, key=key_file, authority=authority)
+    def fault(where: str, text: str, advice: str = _TLS_ADVICE) -> None:
+        given.problem("E004", f'["OPTIONS"]["tls"]{where}', text, advice)
 
-    def _fault(self, where: str, text: str, advice: str = _TLS_ADVICE) -> None:
-        self._given.problem("E004", f'["OPTIONS"]["tls"]{where}', text, advice)
-
-    def _authorities(self, value: object) -> tuple[Path, ...]:
-        if not isinstance(value, list | tuple):
-            path = self._path('["authority"]', value)
-            return () if path is None else (path,)
-        if not value:
-            self._fault('["authority"]', "is empty.")
-        found = [self._path(f'["authority"][{number}]', each) for number, each in enumerate(value)]
-        paths = tuple(path for path in found if path is not None)
-        return paths if len(paths) == len(value) else ()
-
-    def _path(self, where: str, value: object) -> Path | None:
-        if value is None:
-            self._fault(where, "is missing.")
-        elif not isinstance(value, str | os.PathLike):
-            self._fault(where, f"is {kind(value)}.")
-        elif Path(value).is_dir():
-            self._fault(where, f"is {str(value)!r}, which is a directory.", "Write the path of a PEM file.")
-        elif not Path(value).is_file():
-            self._fault(where, f"is {str(value)!r}, and there is no such file.", "Write the path of a PEM file.")
-        elif not os.access(value, os.R_OK):
-            self._fault(
-                where,
-                f"is {str(value)!r}, which this user (uid {os.getuid()}) may not read.",
-                "Give this user read permission, or name another file.",
-            )
-        else:
-            return Path(value).absolute()
+    if not isinstance(value, Mapping):
+        fault("", f"is {kind(value)}.")
         return None
+    for key in value:
+        if key not in _FILES:
+            fault("", f"has the unknown key {key!r}.{suggest(str(key), _FILES)}")
+    named: dict[str, Any] = {f'["{name}"]': value.get(name) for name in _FILES}
+    if (authorities := value.get("authority")) and isinstance(authorities, list | tuple):
+        del named['["authority"]']
+        named |= {f'["authority"][{number}]': each for number, each in enumerate(authorities)}
+    faults = {where: found for where, each in named.items() if (found := _file_fault(each))}
+    for where, found in faults.items():
+        fault(where, *found)
+    if faults:
+        return None
+    certificate, key_file, *authority = (Path(each).absolute() for each in named.values())
+    return TLSFiles(certificate=certificate, key=key_file, authority=tuple(authority))
+
+
+def _file_fault(value: object) -> tuple[str, str] | None:
+    """Return what is wrong with the path of a PEM file, and what to do."""
+    if not isinstance(value, str | os.PathLike):
+        what = "missing" if value is None else "empty" if value in ([], ()) else kind(value)
+        return f"is {what}.", _TLS_ADVICE
+    if not Path(value).is_file():
+        why = "which is a directory" if Path(value).is_dir() else "and there is no such file"
+        return f"is {str(value)!r}, {why}.", "Write the path of a PEM file."
+    if not os.access(value, os.R_OK):
+        advice = "Give this user read permission, or name another file."
+        return f"is {str(value)!r}, which this user (uid {os.getuid()}) may not read.", advice
+    return None

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import math
+import sys
 from dataclasses import fields
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
-from ..common.wording import suggest
 from ..node.api import NodeConfig
 from .given import Given
 
-_ANY = (0.0, math.inf)
+N = TypeVar("N", int, float)
+
+_ANY = (sys.float_info.min, sys.float_info.max)
 _KIB, _MIB, _GIB, _TIB = 1 << 10, 1 << 20, 1 << 30, 1 << 40
 
 SECONDS = {
@@ -21,7 +22,7 @@ SECONDS = {
     "max_staleness": _ANY,
     "slow_statement": _ANY,
 }
-"""From, to; 0 itself is never one."""
+"""From, to."""
 
 BYTES = {
     # The upper end is what one message between an attached process and its host holds.
@@ -36,7 +37,7 @@ PAGE_SIZES = (4096, 8192, 16384, 32768, 65536)
 LONGEST_GROUP = 100
 HIGHEST_PRIORITY = 1000
 
-ENTRIES = {"log_entries": (10, 1_000_000_000)}
+LOG_ENTRIES = (10, 1_000_000_000)
 
 DEFAULTS: dict[str, Any] = {field.name: field.default for field in fields(NodeConfig)} | {
     "max_staleness": 5.0,
@@ -46,20 +47,10 @@ DEFAULTS: dict[str, Any] = {field.name: field.default for field in fields(NodeCo
 
 def read_seconds(given: Given, option: str) -> float:
     """Return a number of seconds within :data:`SECONDS`."""
-    value = given.option(option)
-    default: float = DEFAULTS[option]
-    least, most = SECONDS[option]
-    if value is None:
-        return default
-    limits = "a number of seconds above 0" if least == 0 else f"a number of seconds from {least:g} to {most:g}"
-    advice = f"Write {limits}, such as {default:g}."
-    if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
-        given.problem("E005", option, f"is {value!r}.", advice)
-    elif value <= 0 or not least <= value <= most:
-        given.problem("E005", option, f"is {value!r}, which is out of range.", advice)
-    else:
-        return float(value)
-    return default
+    limits = least, most = SECONDS[option]
+    span = "above 0" if limits == _ANY else f"from {least:g} to {most:g}"
+    advice = f"Write a number of seconds {span}, such as {DEFAULTS[option]:g}."
+    return float(_read_number(given, option, limits, advice))
 
 
 def read_bytes(given: Given, option: str) -> int:
@@ -68,33 +59,32 @@ def read_bytes(given: Given, option: str) -> int:
     lower = f"{least >> 20} MiB" if least >> 20 else f"{least >> 10} KiB"
     example = f"{DEFAULTS[option]} ({DEFAULTS[option] >> 20} MiB)"
     advice = f"Write a number of bytes from {least} ({lower}) to {most} ({most >> 30} GiB), such as {example}."
-    return _read_whole(given, option, limits, advice)
+    return _read_number(given, option, limits, advice)
 
 
-def read_entries(given: Given, option: str) -> int:
-    """Return a number of log entries within :data:`ENTRIES`."""
-    limits = least, most = ENTRIES[option]
-    return _read_whole(
-        given, option, limits, f"Write a number of log entries from {least} to {most}, such as {DEFAULTS[option]}."
-    )
+def read_log_entries(given: Given) -> int:
+    least, most = LOG_ENTRIES
+    advice = f"Write a number of log entries from {least} to {most}, such as {DEFAULTS['log_entries']}."
+    return _read_number(given, "log_entries", LOG_ENTRIES, advice)
 
 
 def read_page_size(given: Given) -> int:
     """Return one of :data:`PAGE_SIZES`."""
     advice = f"Write one of {', '.join(map(str, PAGE_SIZES))}."
-    size = _read_whole(given, "page_size", (PAGE_SIZES[0], PAGE_SIZES[-1]), advice)
+    size = _read_number(given, "page_size", (PAGE_SIZES[0], PAGE_SIZES[-1]), advice)
     if size not in PAGE_SIZES:
         given.problem("E005", "page_size", f"is {size}, which is not a power of two.", advice)
     return size
 
 
-def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str) -> int:
+def _read_number(given: Given, option: str, limits: tuple[N, N], advice: str) -> N:
+    """Return a number within the ``limits``. If those are whole numbers, it must be one too."""
     value = given.option(option)
-    default: int = DEFAULTS[option]
+    default: N = DEFAULTS[option]
     if value is None:
         return default
     least, most = limits
-    if isinstance(value, bool) or not isinstance(value, int):
+    if isinstance(value, bool) or not isinstance(value, int | type(least)):
         given.problem("E005", option, f"is {value!r}.", advice)
     elif not least <= value <= most:
         given.problem("E005", option, f"is {value!r}, which is out of range.", advice)
@@ -105,38 +95,17 @@ def _read_whole(given: Given, option: str, limits: tuple[int, int], advice: str)
 
 def read_host(given: Given) -> bool:
     advice = "Write True (this process may host the node) or False (it only attaches to one that does)."
-    return _read_flag(given, "host", advice)
-
-
-def read_readmit(given: Given) -> bool:
-    """Return whether the group takes this node back with another disk."""
-    return _read_flag(given, "readmit", "Write True or False.")
-
-
-def _read_flag(given: Given, option: str, advice: str) -> bool:
-    value = given.option(option)
-    if not isinstance(value, bool | None):
-        given.problem("E005", option, f"is {value!r}.", advice)
-    return value if isinstance(value, bool) else bool(DEFAULTS[option])
+    return given.flag("E005", "host", default=DEFAULTS["host"], advice=advice)
 
 
 def read_priority(given: Given) -> int:
     """Return how much this node is preferred as the leader."""
     advice = f"Write a whole number from 0 (leads only if no other node can) to {HIGHEST_PRIORITY}; the default is 1."
-    return _read_whole(given, "priority", (0, HIGHEST_PRIORITY), advice)
+    return _read_number(given, "priority", (0, HIGHEST_PRIORITY), advice)
 
 
-def read_zone(given: Given) -> str:
-    """Return the name of the place with which this node may fail; empty for none."""
-    return _read_label(given, "zone", 'such as "frankfurt"')
-
-
-def read_group(given: Given) -> str:
-    """Return the name that all members of the group must share; empty for none."""
-    return _read_label(given, "group", 'the same on all members, such as "shop-production"')
-
-
-def _read_label(given: Given, option: str, example: str) -> str:
+def read_label(given: Given, option: str, example: str) -> str:
+    """Return the name of a zone or a group; empty for none."""
     value = given.option(option)
     if value is None:
         return ""
@@ -149,15 +118,8 @@ def _read_label(given: Given, option: str, example: str) -> str:
 
 def read_on_divergence(given: Given) -> Literal["resync", "stop"]:
     """Return what the node does if its content differs from the others'."""
-    value = given.option("on_divergence")
-    if value is None or value == "resync":
-        return "resync"
-    if value != "stop":
-        given.problem(
-            "E005",
-            "on_divergence",
-            f"is {value!r}.{suggest(value, ('resync', 'stop'))}",
-            'Write "resync" (a node whose content differs copies it from a healthy member) or "stop" (it serves '
-            "nothing until you repair it).",
-        )
-    return "stop"
+    advice = (
+        'Write "resync" (a node whose content differs copies it from a healthy member) or "stop" (it serves nothing '
+        "until you repair it)."
+    )
+    return "stop" if given.choice("E005", "on_divergence", ("resync", "stop"), advice) == "stop" else "resync"
