@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import tempfile
-import time
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
-from ..common import files, wording
+from ..common import wording
 from ..common.clock import monotonic
 from ..common.encryption import FIND_KEY, NO_KEY, KeyFile
 from ..common.temporary import locked_folder
 from ..node.api import NodeConfig
-from ..node.log.archive_watch import drill_note, read_drills
+from ..node.log.archive_watch import read_drills
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.tables import State, load_state
 from .archived_log import Log, unopened, upload_seconds
@@ -28,8 +27,6 @@ from .point_in_time import Kept, Reached, Target, replay
 from .progress import SILENT, Progress
 from .restoring import RestoreFailed, fetch_backup, restore_errors
 from .taking import scratch_folder
-
-_OUTCOMES = {True: "passed", False: "failed", None: "skipped"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,16 +145,6 @@ def _state_of(path: Path) -> State:
         return load_state(reader)
 
 
-def note_drill(config: NodeConfig, *, passed: bool | None) -> None:
-    """Note the time of a drill for the status and the metrics, if this machine has a node. Raises OSError.
-
-    ``passed`` is None for a drill that was skipped for lack of room.
-    """
-    if config.folder.is_dir():
-        note = drill_note(config.folder, _OUTCOMES[passed])
-        files.put(note, repr(time.time()), durable=False, mode=config.mode, shared=True)
-
-
 def last_drill(name: Path | str, *, passed: bool) -> float | None:
     """Return the Unix time of this machine's last drill with that outcome, for the database file ``name``."""
-    return read_drills(Path(f"{name}.raft")).get(_OUTCOMES[passed])
+    return read_drills(Path(f"{name}.raft")).get("passed" if passed else "failed")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import hashlib
 import re
 import zlib
 from collections.abc import Callable, Iterable
@@ -11,7 +10,6 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
-from io import BufferedIOBase
 from pathlib import Path
 
 from ..common.encryption import NO_KEY, KeyFile, Undecryptable
@@ -157,8 +155,8 @@ def fetch(
     if manifest.key is not None:
         key.require(manifest.key, f"{name} in {place}")
     kept = target if manifest.compression is None else target.with_name(f"{target.name}.kept")
-    with closing(place.open(name)) as file:
-        found = _write(file, kept, manifest.size, advance)
+    with closing(place.open(name)) as file, kept.open("wb") as copy:
+        found = digest_of(file, advance, copy.write, manifest.size)
     if found != (manifest.sha256, manifest.size):
         raise DamagedBackup(manifest, place, "is damaged: it does not match its manifest")
     if manifest.key is not None:
@@ -168,8 +166,8 @@ def fetch(
             raise DamagedBackup(manifest, place, f"cannot be decrypted: {error}") from error
     if manifest.compression is not None:
         try:
-            with gzip.open(kept) as file:
-                found = _write(file, target, manifest.database_size)
+            with gzip.open(kept) as file, target.open("wb") as copy:
+                found = digest_of(file, write=copy.write, most=manifest.database_size)
         except (gzip.BadGzipFile, zlib.error, EOFError) as error:
             raise DamagedBackup(manifest, place, f"cannot be unpacked: {error}") from error
         kept.unlink()
@@ -185,20 +183,6 @@ def _decrypt(path: Path, key: KeyFile) -> tuple[str, int]:
             key.decrypt(source.read, target.write)
             target.seek(0)
             return digest_of(target)
-
-
-def _write(
-    source: BufferedIOBase, target: Path, most: int, advance: Callable[[int], object] = lambda _: None
-) -> tuple[str, int]:
-    """Copy a file, stopping soon after ``most`` bytes, and return the copy's SHA-256 and size."""
-    digest, size = hashlib.sha256(), 0
-    with target.open("wb") as written:
-        while size <= most and (block := source.read(BLOCK)):
-            written.write(block)
-            digest.update(block)
-            size += len(block)
-            advance(len(block))
-    return digest.hexdigest(), size
 
 
 def choose(found: Iterable[Found], place: Place, owner: Owner, name: str | None) -> Manifest:

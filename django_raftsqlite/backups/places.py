@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from typing import IO, Protocol
 
@@ -93,9 +94,7 @@ class Folder:
             try:
                 with os.fdopen(descriptor, "wb") as file:
                     mark_in_use(descriptor)
-                    for block in iter(lambda: source.read(BLOCK), b""):
-                        file.write(block)
-                        on_progress(len(block))
+                    file.writelines(blocks_of(source, on_progress))
                     file.flush()
                     files.sync_descriptor(descriptor)
                     made.rename(path)
@@ -255,15 +254,26 @@ class OpenStorage:
         return storage_place(self.storage, self.alias)
 
 
-def digest_of(
-    file: IO[bytes] | io.BufferedIOBase, on_progress: Callable[[int], object] = lambda _: None
-) -> tuple[str, int]:
-    """Return the SHA-256 (hexadecimal) and the size of the rest of a file."""
-    digest, size = hashlib.sha256(), 0
-    for block in iter(lambda: file.read(BLOCK), b""):
-        digest.update(block)
-        size += len(block)
+def blocks_of(file: IO[bytes] | io.BufferedIOBase, on_progress: Callable[[int], object]) -> Iterator[bytes]:
+    """Yield the rest of a file in blocks, and report the size of each once it has been used."""
+    while block := file.read(BLOCK):
+        yield block
         on_progress(len(block))
+
+
+def digest_of(
+    file: IO[bytes] | io.BufferedIOBase,
+    on_progress: Callable[[int], object] = lambda _: None,
+    write: Callable[[bytes], object] = len,
+    most: float = inf,
+) -> tuple[str, int]:
+    """Return the SHA-256 and the size of the rest of a file, and ``write`` it. Stop soon after ``most`` bytes."""
+    digest, size = hashlib.sha256(), 0
+    for block in blocks_of(file, on_progress):
+        write(block)
+        digest.update(block)
+        if (size := size + len(block)) > most:
+            break
     return digest.hexdigest(), size
 
 

@@ -14,16 +14,16 @@ from ..common.encryption import NO_KEY, KeyFile
 from ..node.api import NodeConfig
 from ..sqlite.entry import decode_entry
 from ..sqlite.errors import NodeFault
-from ..sqlite.file.copying import need_space
 from ..sqlite.replay.aborts import Abort
 from ..sqlite.replay.machine import StateMachine
 from ..sqlite.tables import State
 from .archived_log import End, Log, UnreachableTarget
-from .keeping import DamagedBackup, fetch
+from .keeping import DamagedBackup
 from .manifest import Manifest
 from .ownership import Left
 from .places import Place
 from .progress import SILENT, Progress
+from .restoring import fetch_backup
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -212,10 +212,8 @@ def _fetch_base(
     """Fetch ``base``, or else the newest undamaged backup before it in the same archive, and return that backup."""
     earlier = [each for each in kept.backups if each.archive == base.archive and each.index < base.index]
     while True:
-        need_space(path.parent, 2 * base.database_size)  # the check makes a second copy
         try:
-            with progress.step(f"fetching {base.file} from {kept.place}", base.size) as advance:
-                fetch(kept.place, base, path, advance, kept.key)
+            fetch_backup(kept.place, base, progress, path, kept.key)
         except DamagedBackup as error:
             if not earlier:
                 raise

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any, TextIO
 
 
@@ -18,19 +20,12 @@ class Progress:
         self._write = write
         self._stream = stream or sys.stderr
 
-    @contextmanager
-    def step(self, what: str, total: int) -> Iterator[Callable[[int], object]]:
+    def step(self, what: str, total: int) -> AbstractContextManager[Callable[[int], object]]:
         """Begin a step of ``total`` bytes. Yields a function to call with the size of each finished piece."""
-        bar = self._bar(what, total, unit="B", unit_divisor=1024)
-        if bar is None:
-            self.say(f"{what} ({total / 2**20:.1f} MiB)")
-            yield lambda _: None
-            return
-        with bar:
-            yield bar.update
+        line = f"{what} ({total / 2**20:.1f} MiB)"
+        return self._shown(line, lambda _: None, desc=what, total=total, unit="B", unit_divisor=1024)
 
-    @contextmanager
-    def rows(self, what: str, total: int) -> Iterator[Callable[[int], object]]:
+    def rows(self, what: str, total: int) -> AbstractContextManager[Callable[[int], object]]:
         """Begin a step of ``total`` rows, like :meth:`step`. Without a bar, every 100,000 rows get a line."""
         done = 0
 
@@ -40,26 +35,22 @@ class Progress:
             if done % 100_000 < count:
                 self.say(f"  {done:,} of {total:,}")
 
-        if (bar := self._bar(what, total, unit=" rows")) is None:
-            self.say(f"{what} {total:,} rows")
-            yield advance
-        else:
-            with bar:
-                yield bar.update
+        return self._shown(f"{what} {total:,} rows", advance, desc=what, total=total, unit=" rows")
 
     def say(self, text: str) -> None:
         """Write a line."""
         if self._write is not None:
             self._write(text)
 
-    def _bar(self, what: str, total: int, **units: Any) -> Any:
-        if self._write is None or not self._stream.isatty():
-            return None
-        try:
-            from tqdm import tqdm  # noqa: PLC0415 - an extra
-        except ImportError:
-            return None
-        return tqdm(total=total, desc=what, unit_scale=True, file=self._stream, **units)
+    @contextmanager
+    def _shown(self, line: str, advance: Callable[[int], object], **bar: Any) -> Iterator[Callable[[int], object]]:
+        """Show a ``bar`` if that is possible. Otherwise write the ``line``, and yield ``advance``."""
+        if self._write is not None and self._stream.isatty() and find_spec("tqdm"):  # an extra
+            with import_module("tqdm").tqdm(unit_scale=True, file=self._stream, **bar) as shown:
+                yield shown.update
+        else:
+            self.say(line)
+            yield advance
 
 
 SILENT = Progress(None)

@@ -14,7 +14,6 @@ from ..common.encryption import NO_KEY, KeyFile, UnusableKey
 from ..dbapi.errors import borrowed
 from ..exceptions import Error
 from ..node.api import NodeConfig
-from ..node.process import ProcessNode
 from ..node.registry import open_node
 from ..sqlite.file.copying import SPARE_BYTES, Layout, NoSpace, layout_of, need_space
 from ..sqlite.replay.restoring import UnfitFile, prepare
@@ -115,9 +114,13 @@ def from_fetched(
     config: NodeConfig, fetch: Callable[[Path], T], progress: Progress = SILENT
 ) -> Iterator[tuple[Ready, T]]:
     """Check the database that ``fetch`` writes, and yield it with the result of ``fetch``. Raises RestoreFailed."""
-    results: list[T] = []
-    with _prepared(config, lambda path: results.append(fetch(path)), progress, 0) as ready:
-        yield ready, results[0]
+    with restore_errors():
+        layout = _layout_of(config)
+        with scratch_folder(config) as folder:
+            result = fetch(fetched := folder / "fetched.sqlite3")
+            ready = _prepared(config, fetched, folder, layout, progress)
+            fetched.unlink()
+            yield ready, result
 
 
 @contextmanager
@@ -125,36 +128,23 @@ def from_file(config: NodeConfig, path: Path, progress: Progress = SILENT) -> It
     """Check a copy of a SQLite file, which other programs may have open. Raises RestoreFailed."""
     if not path.is_file():
         raise RestoreFailed(f"there is no file {path}")
-    if path.samefile(config.name) if config.name.exists() else False:
+    if config.name.exists() and path.samefile(config.name):
         raise RestoreFailed(f"{path} is this node's own database file")
-    with _prepared(config, path, progress, path.stat().st_size) as ready:
-        yield ready
-
-
-@contextmanager
-def _prepared(
-    config: NodeConfig, source: Path | Callable[[Path], object], progress: Progress, size: int
-) -> Iterator[Ready]:
     with restore_errors():
-        node = open_node(config)
-        layout = _layout_of(node)
+        layout = _layout_of(config)
         with scratch_folder(config) as folder:
-            need_space(folder, 2 * size)
-            if callable(source):
-                fetched = folder / "fetched.sqlite3"
-                source(fetched)
-                need_space(folder, 2 * fetched.stat().st_size)
-            else:
-                fetched = source
-            progress.say("checking the database (PRAGMA integrity_check)")
-            prepare(fetched, folder / "prepared.sqlite3", layout, config.registrars, config.mode)
-            if callable(source):
-                fetched.unlink()
-            yield Ready(config, folder / "prepared.sqlite3", progress)
+            yield _prepared(config, path, folder, layout, progress)
 
 
-def _layout_of(node: ProcessNode) -> Layout:
-    with borrowed(node.readers) as reader:
+def _prepared(config: NodeConfig, source: Path, folder: Path, layout: Layout, progress: Progress) -> Ready:
+    need_space(folder, 2 * source.stat().st_size)
+    progress.say("checking the database (PRAGMA integrity_check)")
+    prepare(source, folder / "prepared.sqlite3", layout, config.registrars, config.mode)
+    return Ready(config, folder / "prepared.sqlite3", progress)
+
+
+def _layout_of(config: NodeConfig) -> Layout:
+    with borrowed(open_node(config).readers) as reader:
         return layout_of(reader)
 
 

@@ -39,7 +39,7 @@ from ..sqlite.tables import Archive, State, load_archive, load_database, load_st
 from .keeping import find_backups, name_for
 from .manifest import SUFFIX, Manifest
 from .ownership import OwnerDescription, owner_of
-from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, check_kept, digest_of
+from .places import BLOCK, OpenStorage, Place, PlaceError, StoragePlace, blocks_of, check_kept, digest_of
 from .progress import SILENT, Progress
 
 logger = logging.getLogger("django_raftsqlite.backups")
@@ -350,9 +350,7 @@ def _member_has_key(config: NodeConfig) -> bool:
 
 def _compress(source: Path, target: Path, advance: Callable[[int], object]) -> None:
     with source.open("rb") as file, target.open("wb") as raw, gzip.GzipFile("", "wb", 6, raw, mtime=0) as packed:
-        for block in iter(lambda: file.read(BLOCK), b""):
-            packed.write(block)
-            advance(len(block))
+        packed.writelines(blocks_of(file, advance))
 
 
 def keep_reserve(config: NodeConfig, size: int = 0) -> None:

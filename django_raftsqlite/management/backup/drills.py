@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import io
 import shutil
+import time
 from datetime import UTC, datetime, timedelta
 
 from django.core.management.base import CommandError
 from django.db import Error
 
-from ...backups.drill import Drill, Passed, note_drill
+from ...backups.drill import Drill, Passed
 from ...backups.keeping import find_backups
 from ...backups.places import Place
-from ...common import wording
+from ...common import files, wording
 from ...locks import lock
+from ...node.log.archive_watch import drill_note
 from ..context import Context
 from .backups import backup_errors, owner_for, progress_for
 from .nightly import LOCK_WAIT_SECONDS, archived_aliases
@@ -35,12 +37,12 @@ def drill(context: Context, max_age: timedelta) -> None:
         passed = _drill(context, max_age)
     except CommandError as error:
         if error.returncode == 1:  # an interrupted drill has no outcome
-            _note(context, passed=False)
+            _note(context, "failed")
         raise CommandError(f"the drill failed: {error}", returncode=error.returncode) from error
     except Exception:
-        _note(context, passed=False)
+        _note(context, "failed")
         raise
-    _note(context, passed=True)
+    _note(context, "passed")
     what = passed.backup.file
     if passed.reached is not None:
         what += f" and the archive up to log index {passed.reached.index}"
@@ -97,7 +99,7 @@ def _has_room(context: Context) -> bool:
     disk = shutil.disk_usage(context.config.folder)
     needed = 2 * context.config.name.stat().st_size + min(FLOOR, disk.total // 10)
     if disk.free < needed:
-        _note(context, passed=None)
+        _note(context, "skipped")
         context.inform(
             f"the weekly drill of {context.alias} was skipped on this machine: it needs {wording.size(needed)} of "
             f"free space, and the disk has {wording.size(disk.free)}"
@@ -115,8 +117,11 @@ def _drill(context: Context, max_age: timedelta) -> Passed:
     return drill.run(max_age)
 
 
-def _note(context: Context, *, passed: bool | None) -> None:
+def _note(context: Context, outcome: str) -> None:
+    """Note the time of a drill for the status and the metrics, if this machine has a node."""
+    folder, mode = context.config.folder, context.config.mode
     try:
-        note_drill(context.config, passed=passed)
+        if folder.is_dir():
+            files.put(drill_note(folder, outcome), repr(time.time()), durable=False, mode=mode, shared=True)
     except OSError as error:
         context.warn(f"the result of this drill was not recorded for the metrics: {error}")
