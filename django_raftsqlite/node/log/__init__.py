@@ -7,7 +7,6 @@
 - ``archive`` uploads committed entries to the archive's storage, for point-in-time recovery.
 - ``archive_segments`` defines the names and the format of the archive's files.
 - ``archive_fetch`` fetches unarchived entries from other members when the leader's log lacks the entries.
-- ``archive_history`` finds the index at which an archive diverges from this node's log.
 - ``archive_keys`` keeps plain files out of the storage of a site that encrypts.
 - ``archive_watch`` checks that all members share the storage, and reads the backup key and the outcomes of drills.
 - ``suspect_comparison`` makes a snapshot of a suspect file, if all members are suspect and a majority agrees.

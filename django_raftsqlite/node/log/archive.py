@@ -25,7 +25,6 @@ from ..cluster.member_reports import MemberReports
 from ..interfaces import NodePart, Tick
 from ..threads import Latch, Stopped, Worker
 from .archive_fetch import EntryFetcher
-from .archive_history import parting
 from .archive_keys import NOTE, mark_key, require_plain
 from .archive_segments import (
     LARGEST,
@@ -332,10 +331,23 @@ class Archiver(NodePart):
     ) -> int | None:
         """Compare the segments ``names`` with this node's log, to detect another database's entries. Worker thread.
 
-        Return None if no entry differs. Otherwise return the last index before the first difference. :func:`parting`
-        describes the arguments.
+        Return the last index before the first difference, if there is one. ``names`` begin with the newest. Entries
+        that the log no longer has count as equal. An archive holds only committed entries, so one after the index
+        ``committed`` differs. Segments that end before ``since`` are read only to trace a difference to its start.
         """
-        return parting(names, lambda name: self._read(archive, name), self._own, committed=committed, since=since)
+        parted = None
+        for name in names:
+            if parted is None and name.last < since:
+                break
+            with suppress(BadSegment):
+                theirs = self._read(archive, name)
+                ours = {entry[0]: entry for entry in self._own(name.first, name.last)}
+                differing = [each[0] for each in theirs if each[0] > committed or _differ(each, ours.get(each[0]))]
+                if differing:
+                    parted = min(differing) - 1 if parted is None else min(*differing, parted + 1) - 1
+                elif parted is not None and name.last <= parted:
+                    break
+        return parted
 
     def _own(self, first: int, last: int) -> Sequence[LogEntry]:
         """Return the entries from ``first`` to ``last`` that this node's log still has. Worker thread."""
@@ -501,3 +513,8 @@ class Archiver(NodePart):
         if problem != self.problem:
             logger.error("%s", problem)
         self.problem = problem
+
+
+def _differ(theirs: LogEntry, ours: LogEntry | None) -> bool:
+    """Return whether an archived entry differs from this log's. The log's first entry may lack its payload."""
+    return ours is not None and (theirs[1] != ours[1] or (ours[2] != b"" and theirs[2] != ours[2]))

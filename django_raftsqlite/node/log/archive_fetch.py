@@ -12,8 +12,6 @@ from ..interfaces import NodePart
 from ..messages.members import EntriesAnswer, EntriesRequest, MemberReport
 from .archive_segments import LogEntry
 
-"""The prefix of this module's message types."""
-
 PIECE = 512 * 1024
 """The approximate maximum size in bytes of the entries in one response, small enough not to delay heartbeats."""
 ANSWER_TIMEOUT_SECONDS = 2.0
