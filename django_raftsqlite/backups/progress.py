@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, TextIO
 
@@ -45,8 +44,10 @@ class Progress:
     @contextmanager
     def _shown(self, line: str, advance: Callable[[int], object], **bar: Any) -> Iterator[Callable[[int], object]]:
         """Show a ``bar`` if that is possible. Otherwise write the ``line``, and yield ``advance``."""
-        if self._write is not None and self._stream.isatty() and find_spec("tqdm"):  # an extra
-            with import_module("tqdm").tqdm(unit_scale=True, file=self._stream, **bar) as shown:
+        if self._write is not None and self._stream.isatty() and find_spec("tqdm"):
+            from tqdm import tqdm  # noqa: PLC0415 - an extra
+
+            with tqdm(unit_scale=True, file=self._stream, **bar) as shown:
                 yield shown.update
         else:
             self.say(line)
