@@ -29,7 +29,7 @@ from ..web.access import APP, MODEL
 from ..web.access import CHANGE as MAY_ACT
 from ..web.access import VIEW as MAY_LOOK
 from ..web.leaderless import seen_without_a_leader
-from .actions import ACTIONS, Action, ActionFailed, find
+from .actions import ACTIONS, Action, ActionFailed
 from .picture import Picture, broken, picture
 
 __all__ = ["Raft", "RaftAdmin"]
@@ -91,7 +91,7 @@ class RaftAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         if not self.has_change_permission(request):
             raise PermissionDenied
         self._known(request, alias)
-        found = find(action)
+        found = next((each for each in ACTIONS if each.name == action), None)
         subjects = {about: request.POST[about] for about in ("member", "transaction") if request.POST.get(about)}
         if found is None or list(subjects) != ([found.about] if found.about else []):
             raise Http404

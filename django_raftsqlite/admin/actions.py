@@ -177,8 +177,3 @@ ACTIONS: tuple[Action, ...] = (
         grave=True,
     ),
 )
-
-
-def find(name: str) -> Action | None:
-    """Return the action of that name."""
-    return next((action for action in ACTIONS if action.name == name), None)

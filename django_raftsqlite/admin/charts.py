@@ -44,13 +44,13 @@ class Chart:
 
 def writes(recent: Sequence[RecentPoint]) -> Chart:
     curves = {"writes": [writes_per_second(point) for point in recent]}
-    return _Kind("writes", "Writes per second", "/s", rate).draw(recent, curves)
+    return _draw("writes", "Writes per second", recent, curves, unit="/s", shown=rate)
 
 
 def latency(recent: Sequence[RecentPoint]) -> Chart:
     """Chart how long this node's commits took."""
     curves = {"half within": [point["p50"] for point in recent], "99 % within": [point["p99"] for point in recent]}
-    return _Kind("latency", "Commit latency", "", seconds).draw(recent, curves)
+    return _draw("latency", "Commit latency", recent, curves, unit="", shown=seconds)
 
 
 def writes_per_second(point: RecentPoint) -> float:
@@ -58,33 +58,34 @@ def writes_per_second(point: RecentPoint) -> float:
     return float(point["writes"]) / max(float(point["seconds"]), 0.001)
 
 
-@dataclass(frozen=True, slots=True)
-class _Kind:
-    id: str
-    title: str
-    unit: str
-    shown: Callable[[float], str]
-
-    def draw(self, recent: Sequence[RecentPoint], curves: Mapping[str, Values]) -> Chart:
-        times = [float(point["ago"]) for point in recent]
-        span = next((span for span in SPANS if not times or times[0] <= span), SPANS[-1])
-        inside = [[value for value, ago in zip(each, times, strict=True) if ago <= span] for each in curves.values()]
-        most = max((value for each in inside for value in each if value is not None), default=0.0)
-        top = nice(most)
-        latest = [self.shown(each[-1]) for each in inside if each and each[-1] is not None]
-        now = (", ".join(latest) + self.unit) if latest else UNKNOWN
-        minutes = int(span / 60)
-        return Chart(
-            id=self.id,
-            title=self.title,
-            unit=self.unit,
-            lines=[Line(name, path(times, each, top, span)) for name, each in curves.items()],
-            top=self.shown(top) + self.unit,
-            now=now,
-            minutes=minutes,
-            points=json.dumps([[ago, *(each[place] for each in curves.values())] for place, ago in enumerate(times)]),
-            spoken=f"{self.title} over the last {minutes} min: now {now}, at most {self.shown(most)}{self.unit}.",
-        )
+def _draw(
+    key: str,
+    title: str,
+    recent: Sequence[RecentPoint],
+    curves: Mapping[str, Values],
+    *,
+    unit: str,
+    shown: Callable[[float], str],
+) -> Chart:
+    times = [float(point["ago"]) for point in recent]
+    span = next((span for span in SPANS if not times or times[0] <= span), SPANS[-1])
+    inside = [[value for value, ago in zip(each, times, strict=True) if ago <= span] for each in curves.values()]
+    most = max((value for each in inside for value in each if value is not None), default=0.0)
+    top = nice(most)
+    latest = [shown(each[-1]) for each in inside if each and each[-1] is not None]
+    now = (", ".join(latest) + unit) if latest else UNKNOWN
+    minutes = int(span / 60)
+    return Chart(
+        id=key,
+        title=title,
+        unit=unit,
+        lines=[Line(name, path(times, each, top, span)) for name, each in curves.items()],
+        top=shown(top) + unit,
+        now=now,
+        minutes=minutes,
+        points=json.dumps([[ago, *(each[place] for each in curves.values())] for place, ago in enumerate(times)]),
+        spoken=f"{title} over the last {minutes} min: now {now}, at most {shown(most)}{unit}.",
+    )
 
 
 def path(times: Iterable[float], values: Values, top: float, span: float) -> str:
