@@ -221,7 +221,7 @@ def test_tasks_run_once_in_order_and_only_with_a_leader(make: Any, tmp_path: Pat
     cluster.start()
     asked: list[str] = []
     original = cluster.probe
-    cluster.supervisor._watch._probe = lambda name: (asked.append(name), original(name))[1]
+    cluster.supervisor._probe = lambda name: (asked.append(name), original(name))[1]
     until(lambda: len(asked) > 9, "three rounds without a leader")
     assert not [line for who, line in cluster.lines if who in {"migrate", "seed"}]
     cluster.leader = "node2"
