@@ -7,6 +7,7 @@ import itertools
 import logging
 import signal
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from logging.handlers import BufferingHandler
 from unittest import mock
@@ -24,7 +25,8 @@ from django_raftsqlite.http import addresses
 from django_raftsqlite.jobs import signals
 from django_raftsqlite.locks import lock
 from django_raftsqlite.management import guard
-from django_raftsqlite.management.local.supervisor import _Watch
+from django_raftsqlite.management.local.supervisor import Report, Supervisor
+from django_raftsqlite.management.processes.child import Program
 from django_raftsqlite.status import node_of
 from django_raftsqlite.web import serving
 from tests.support.deadlines import scaled
@@ -126,10 +128,20 @@ def test_the_address_of_the_http_api_is_published_again(monkeypatch):
 
 
 def test_runcluster_polls_its_nodes_again():
-    watch = _Watch(["n0"], mock.Mock(side_effect=itertools.chain([MemoryError], itertools.repeat("report"))), 0.01)
-    watch.start()
-    assert eventually(watch.reports, "the node is polled") == {"n0": "report"}
-    watch.stop()
+    report, said = Report(0.0, "n0", 1, commit_index=1, applied_index=1, serving=True), []
+    supervisor = Supervisor(
+        [Program("n0", ("-m", "this"))],
+        probe=mock.Mock(side_effect=itertools.chain([MemoryError], itertools.repeat(report))),
+        show=mock.Mock(),
+        announce=said.append,
+        poll=0.01,
+    )
+    with ThreadPoolExecutor() as pool:
+        pool.submit(supervisor.run)
+        try:
+            eventually(lambda: "n0 is the leader (term 1)" in said, "the node is polled")
+        finally:
+            supervisor.stop()
 
 
 def test_a_guarded_child_still_ends_with_its_parent(monkeypatch):
