@@ -148,6 +148,10 @@ class retry:
 
         return wrapped("retry", function, repeated_sync, repeated)
 
+    def __getitem__(self, _order: slice) -> list[retry]:
+        """Serve Django's ``method_decorator()``, which takes anything iterable for a list of decorators."""
+        return [self]
+
     def __repr__(self) -> str:
         names = [error.__name__ for error in self.on]
         on = names[0] if len(names) == 1 else f"({', '.join(names)})"

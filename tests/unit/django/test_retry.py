@@ -14,6 +14,7 @@ from django.db import IntegrityError, OperationalError, connection, connections,
 from django.db.models import F
 from django.db.transaction import TransactionManagementError
 from django.test import TestCase
+from django.utils.decorators import method_decorator
 from ledger.models import Account, Event
 from shop.models import Order, OrderLine, Product
 
@@ -499,3 +500,16 @@ def test_a_function_under_sync_to_async_is_repeated() -> None:
         return "done"
 
     assert asyncio.run(work()) == "done"
+
+
+def test_a_method_is_repeated_through_method_decorator() -> None:
+    errors = [TransactionConflict("once")]
+
+    class Shop:
+        @method_decorator(retry())
+        def order(self) -> str:
+            if errors:
+                raise errors.pop()
+            return "done"
+
+    assert Shop().order() == "done"
