@@ -7,6 +7,7 @@ impossible, or if the site will notice a difference.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,6 +17,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import DataError, IntegrityError
+from django.db.backends.utils import strip_quotes
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 from ..gateway.connections import serializable
@@ -66,7 +68,7 @@ class Values:
         self._connection, self._editor, self._former = connection, connection.schema_editor(), former
         self.field, self._target = field, column_field(field)
         self._kind = "array" if is_array(field) else type_of_field(field).kind
-        self._table, self._column = quoted(field.model._meta.db_table), quoted(field.column)
+        self._table, self._column = quoted(strip_quotes(field.model._meta.db_table)), quoted(field.column)
         self._is_on = connection.compatibility == "postgresql"
         self.rewritten = 0
         self.faults: list[str] = []
@@ -145,6 +147,8 @@ class Values:
         if self._kind == "numeric":
             if isinstance(old, int) and value != self._read(old, self._connection.compatibility):
                 self._note(key, "only a site with the setting reads more than 15 of its digits")
+            if not self.field.model._meta.managed and not math.isclose(value, float(old), abs_tol=1e-12):
+                raise DataError(f"{old!r} needs more decimal_places than the unmanaged model declares")
             value = Decimal(old) if isinstance(old, int) else value
             return assigned(self.field, value, self._connection) if self._is_on else decimals.to_sqlite(value)
         if value is None or (self._kind == "integer" and not isinstance(value, int)):

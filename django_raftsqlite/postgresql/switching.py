@@ -12,12 +12,13 @@ from typing import Any
 
 from django.apps import apps
 from django.db import DataError, IntegrityError, models, router
+from django.db.backends.utils import strip_quotes
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 
 from ..sqlite.sql.create_table import definitions
 from ..sqlite.sql.table_keys import index_terms
-from ..sqlite.text import quoted, tokens
+from ..sqlite.text import folded, quoted, tokens
 from .clock_uses import clock_faults
 from .collation.editor import switch_companions
 from .constraints import DEFERRABLE_HINT, deferrable_faults
@@ -26,6 +27,9 @@ from .inverted.catalog import is_stub
 from .marker import MARK, UNMARK, look_up, stored_compatibility
 from .plain_sqlite import SCHEMA, Need, try_schema
 from .stored_values import NAMED_ROWS, Values, about_rows, key_sql
+
+_COLUMNS = "SELECT lower(c.name), t.wr FROM pragma_table_list(?1) t, pragma_table_info(?1) c WHERE t.type = 'table'"
+"""Each writable column of a table, and whether the table lacks rowids."""
 
 
 def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
@@ -36,6 +40,7 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         return faults
     former = stored_compatibility(connection) or connection.compatibility
     fields = [field for model in stored for field in model._meta.local_concrete_fields if field.db_type(connection)]
+    fields += _unmigrated_fields(connection, stored, inform)
     with _naming_new_results(connection, fields, former, inform):
         faults, _ = _rewrite_values(connection, fields, former, inform)
         tables = [Table(connection, model) for model in stored]
@@ -57,6 +62,18 @@ def switch(connection: Any, inform: Callable[[str], None]) -> list[str]:
         with connection.cursor() as cursor:
             cursor.execute(MARK if connection.compatibility == "postgresql" else UNMARK)
     return faults
+
+
+def _unmigrated_fields(connection: Any, stored: list[Any], inform: Callable[[str], None]) -> Iterator[Any]:
+    """Yield the fields of the other tables that have a model, such as an unmanaged one. Lookups read those too."""
+    migrated = {folded(model._meta.db_table) for model in stored}
+    for meta in (model._meta for model in apps.get_models() if not model._meta.proxy):
+        table = strip_quotes(meta.db_table)
+        columns = dict(() if folded(table) in migrated else look_up(connection, _COLUMNS, table))
+        if any(columns.values()):
+            inform(f"{meta.label}: lookups may miss its rows until you save them, since its table is WITHOUT ROWID")
+        elif all(folded(str(field.column)) in columns for field in meta.pk_fields):
+            yield from (field for field in meta.local_concrete_fields if folded(str(field.column)) in columns)
 
 
 def _left_from_options(connection: Any) -> list[Need]:

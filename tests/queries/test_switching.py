@@ -238,6 +238,34 @@ def test_switching_off_begins_by_naming_a_field_with_our_collation(site: Site, m
         site.step()
 
 
+def unmanage(model: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model._meta, "managed", False)
+    monkeypatch.setitem(model._meta.original_attrs, "managed", False)
+
+
+@once
+def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: Site, monkeypatch: Any) -> None:
+    site.manage("migrate", "--run-syncdb")
+    unmanage(site.receipts.model, monkeypatch)
+    insert(site, [{"amount": 0.1 + 0.2, "data": '{"bb": 1, "a": 2}'}, {"amount": 0.125}])
+    site.execute("ALTER TABLE club_receipt DROP COLUMN token")
+    site.restart(on=True)
+    with pytest.raises(CommandError, match=r"Receipt\.amount, row 2: 0\.125 needs more decimal_places"):
+        site.step()
+    assert site.receipts.filter(amount=Decimal("0.125")).delete()[0] == 1
+    assert site.step().splitlines()[-1].startswith("done")
+    assert site.receipts.filter(amount=Decimal("0.30"), data={"a": 2, "bb": 1}).count() == 1
+
+
+@once
+def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Site, monkeypatch: Any) -> None:
+    unmanage(site.receipts.model, monkeypatch)
+    site.manage("migrate", "--run-syncdb")
+    site.execute("CREATE TABLE club_receipt (id integer PRIMARY KEY, data text) WITHOUT ROWID")
+    site.restart(on=True)
+    assert "club.Receipt: lookups may miss its rows" in site.step()
+
+
 def test_a_new_database_needs_no_step(site: Site) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
