@@ -127,8 +127,9 @@ def _read_interval(value: int | str) -> timedelta:
 
 
 def _store_json(text: str) -> str:
-    """Escape the characters that Django escapes, because an exact lookup on SQLite compares the text."""
-    return re.sub(r"[^\x00-\x7e]+", lambda found: json.dumps(found[0])[1:-1], text)
+    """Return Django's spelling, because an exact lookup on SQLite compares the text. A longer number stays."""
+    spelled = json.dumps(json.loads(text))
+    return spelled if spelled == text or _JSON.decode(spelled) == _JSON.decode(text) else text
 
 
 _CODECS = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -12,7 +12,7 @@ from django.db import connections
 from ..postgresql.containers import is_array
 from ..postgresql.functions.search.configurations import DEFAULT, configuration
 from .codecs import is_compatible
-from .engines import CopyFailed, Postgresql
+from .engines import CopyFailed, Engine, Postgresql
 from .plan import POSTGRESQL_NAME_LENGTH, Plan, value_field
 from .tables import Table
 
@@ -49,30 +49,33 @@ _PROBES = {"english": "added", "german": "haeuser", "dutch": "gelopen"}
 
 def differences(plan: Plan) -> list[str]:
     """Return a note for each kind of thing that will not carry over from PostgreSQL. Raises CopyFailed."""
-    source, target = plan.source, plan.target.alias
-    if not isinstance(source, Postgresql):
-        return list(stale_vectors(plan))
-    compatible = is_compatible(connections[target])
-    _refuse_fields(plan, compatible=compatible)
-    notes = list(_order_of_text(source, connections[target]))
-    found: dict[str, list[str]] = {}
-    for old, new in plan.pairs:
-        for what, name in _lost_rules(old, new):
-            found.setdefault(what, []).append(name)
-    notes += [f"{what}: {', '.join(names)}." for what, names in found.items()]
-    if not compatible:
-        found = {}
-        for old, _ in plan.pairs:
-            for what, name in _other_answers(old):
-                found.setdefault(what, []).append(name)
+    source, target = plan.source, connections[plan.target.alias]
+    notes: list[str] = []
+    if isinstance(source, Postgresql):
+        _refuse_fields(plan, compatible=is_compatible(target))
+        notes += _order_of_text(source, target)
+        notes += _under_headings(each for old, new in plan.pairs for each in _lost_rules(old, new))
+    if _answers_as_postgresql(plan.source) and not _answers_as_postgresql(plan.target):
         lines = [
-            f"{target} lacks {SETTING}, so some queries will silently give other answers:",
+            f"{target.alias} lacks {SETTING}, so some queries will silently give other answers:",
             "contains and startswith ignore case, only ASCII letters have a case, and NULL sorts first.",
             "Lengths and ranges are not enforced, and a division by zero gives NULL.",
-            *(f"{what}: {', '.join(names)}." for what, names in found.items()),
+            *_under_headings(each for old, _ in plan.pairs for each in _other_answers(old)),
         ]
         notes.append("\n  ".join(lines))
     return [*notes, *stale_vectors(plan)]
+
+
+def _answers_as_postgresql(engine: Engine) -> bool:
+    return isinstance(engine, Postgresql) or is_compatible(connections[engine.alias])
+
+
+def _under_headings(names: Iterable[tuple[str, str]]) -> list[str]:
+    """Return a line for each heading, with the names that have it."""
+    found: dict[str, list[str]] = {}
+    for heading, name in names:
+        found.setdefault(heading, []).append(name)
+    return [f"{heading}: {', '.join(each)}." for heading, each in found.items()]
 
 
 def stale_vectors(plan: Plan) -> Iterator[str]:

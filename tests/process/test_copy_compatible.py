@@ -14,6 +14,7 @@ INSTALLED_APPS += ["tests.process.arriving", "tests.process.tagged"]
 del OPTIONS["archive"]
 OPTIONS["compatibility"] = "postgresql"
 DATABASES["pg"]["TIME_ZONE"] = "Asia/Kolkata"
+DATABASES["plain"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "plain.sqlite3"}
 """
 IN, OUT = "copy --from pg --to default --yes", "copy --from default --to pg --yes"
 
@@ -60,6 +61,19 @@ def test_json_generated_values_and_generic_relations_give_the_same_answers(site)
     assert "does not enforce" not in site.raft(IN)
     assert site("content('default')") == site("content('pg')")
     assert site("Member.objects.filter(options={'colour': 'é', 'size': 1}, notes__id__gt=0).count()") == 1
+
+
+def test_djangos_sqlite_finds_copied_json_by_an_exact_lookup(site):
+    value = {"a": [1e-7, 10**23, "é, b: c"]}
+    site("Invoice.objects.all().delete()", "0")  # Django's backend would compute other prices
+    site(f"Member.objects.create(options={value})", "from unittest import mock", "0")
+    without_arrays = "with mock.patch.object(Post._meta, 'managed', False):"
+    site(f"{without_arrays} call_command('migrate', database='plain', run_syncdb=True, verbosity=0)", "0")
+    words = ["copy", "--from", "default", "--to", "plain", "--yes"]
+    status, said = site(f"{without_arrays} ended = raft({words})", "ended")
+    assert status == 0, said
+    assert "another order: arriving.Member.options." in said
+    assert site(f"Member.objects.using('plain').filter(options={value}).count()") == 1
 
 
 def test_stored_vectors_are_named_if_the_server_searches_differently(site):
