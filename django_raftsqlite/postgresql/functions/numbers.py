@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import operator
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -134,7 +133,8 @@ class _Spread:
 
     def __init__(self, sample: int, *, root: bool) -> None:
         self._sample, self._root = sample, root
-        self._values: deque[float] = deque()
+        self._values: list[float] = []
+        self._sums = 0.0, 0.0, 0.0  # of the first values, so that a growing frame need not add those again
 
     def step(self, value: Any) -> None:
         if value is not None:
@@ -142,18 +142,20 @@ class _Spread:
 
     def inverse(self, value: Any) -> None:
         if value is not None:
-            self._values.popleft()
+            del self._values[0]
+            self._sums = 0.0, 0.0, 0.0
 
     def value(self) -> float | None:
         if len(self._values) <= self._sample:
             return None
-        count = total = squares = 0.0
-        for value in self._values:
+        count, total, squares = self._sums
+        for value in self._values[int(count) :]:
             count += 1.0
             total += value
             if count > 1.0:
                 distance = value * count - total
                 squares += distance * distance / (count * (count - 1.0))
+        self._sums = count, total, squares
         variance = _float_result(squares + (total - total), True, False) / (count - self._sample)
         return math.sqrt(variance) if self._root else variance
 

@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from django_raftsqlite.postgresql import functions
-from django_raftsqlite.postgresql.functions import arrays, collation, everyday, search, trigrams, unaccent
+from django_raftsqlite.postgresql.functions import arrays, collation, everyday, numbers, search, trigrams, unaccent
 from django_raftsqlite.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 
@@ -67,3 +67,27 @@ def test_no_function_lacks_a_frozen_answer(registry):
     modules = (arrays, collation, functions.json, search, trigrams, unaccent)  # other tests hold their answers
     others = {name for module in modules for name, _ in module.FUNCTIONS} | {"pg1_inet", *collation.COLLATIONS}
     assert {name for name, _ in registry.names} - others == {name for name, _, _ in FROZEN} | set(AGGREGATES)
+
+
+@pytest.mark.parametrize("start", ["UNBOUNDED", "2"])
+def test_a_variance_in_a_window_equals_that_of_its_frame(registry, start):
+    values = [0.1, 7.0, None, -2.5, 1e9, 0.3, 0.3]
+    rows, reach = f"json_each('{json.dumps(values)}')", len(values) if start == "UNBOUNDED" else start
+    in_window = f"SELECT pg1_var_pop(value) OVER (ORDER BY key ROWS {start} PRECEDING) FROM {rows}"
+    alone = f"SELECT (SELECT pg1_var_pop(value) FROM {rows} WHERE t.key - key BETWEEN 0 AND {reach}) FROM {rows} t"
+    assert registry.execute(in_window).get == registry.execute(alone).get
+
+
+def test_a_running_variance_adds_each_value_once():
+    added = []
+
+    class Counted(float):
+        def __radd__(self, other):
+            added.append(self)
+            return other + float(self)
+
+    aggregate = numbers.AGGREGATES["pg1_var_pop"]()
+    for number in range(50):
+        aggregate.step(Counted(number))
+        aggregate.value()
+    assert len(added) == 50
