@@ -94,8 +94,7 @@ def of_models(configurations: Mapping[str, Configuration]) -> Iterator[checks.Ch
 
 
 def _is_empty(model: Any, part: Any, alias: str) -> bool:
-    from ..postgresql.container_schema import can_build  # noqa: PLC0415 - other aliases need none of it
-    from ..postgresql.inverted.declarations import is_served  # noqa: PLC0415
+    from ..postgresql.inverted.declarations import can_build, is_served  # noqa: PLC0415 - for the setting only
 
     if not isinstance(part, Index) or is_served(model, part, connections[alias]):
         return False

@@ -6,7 +6,7 @@ compilers, so other aliases are unaffected. ``library_compilers`` extends these 
 - ``functions`` holds the SQL functions that the translated SQL calls. Every node registers them.
 - ``translations`` is the table that maps a class of expression or lookup to the function that writes its SQL.
 - ``expressions`` fills that table for ``django.db.models``, and ``contrib`` for ``django.contrib.postgres``.
-- ``containers`` stores and reads JSON and arrays, and ``container_schema`` declares their columns and indexes.
+- ``containers`` stores and reads JSON and arrays.
 - ``compiler``, ``features``, ``operations`` and ``schema`` are the alias's counterparts of Django's modules.
 - ``assignment`` checks values on their way into a column, and ``distinct`` writes ``distinct(*fields)``.
 - ``index_terms``, ``grouping`` and ``semi_joins`` choose the forms of a query for which SQLite uses an index.

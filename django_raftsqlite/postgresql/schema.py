@@ -14,9 +14,9 @@ from .clock_uses import refuse_clock
 from .collation.names import meaning_of
 from .columns import Conversions, Converting, generated_sql, with_assigned_default
 from .constraints import DEFERRABLE_HINT, ColumnsWithEqualNulls, deferrable_faults, with_equal_nulls
-from .container_schema import LeavingEmpty, index_options, leaving_empty
 from .containers import is_array
 from .expressions.wide_decimals import as_written
+from .inverted.declarations import index_options
 from .marker import MARK, stored_compatibility
 
 
@@ -25,11 +25,7 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
 
     keeps_undeclared = True
     skips_foreign_sql = True
-    _participants = (LeavingEmpty, *PlainSchemaEditor._participants, Converting)
-    fills_empty_indexes = False
-    """Whether a rebuild or a renaming fills an index that an earlier release has left empty."""
-    left_empty: frozenset[str] = frozenset()
-    """The indexes that the running rebuild or renaming must not fill."""
+    _participants = (*PlainSchemaEditor._participants, Converting)
 
     # Without the place for `WITH (...)`, in which the index classes put their options.
     sql_create_index = "CREATE INDEX %(name)s ON %(table)s (%(columns)s)%(include)s%(condition)s"
@@ -89,10 +85,6 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
     def remove_index(self, model: Any, index: Any, concurrently: bool = False) -> None:  # noqa: ARG002 - the same
         super().remove_index(model, index)
 
-    def rename_index(self, model: Any, old_index: Any, new_index: Any) -> None:
-        with leaving_empty(self, [(old_index, new_index)]):
-            super().rename_index(model, old_index, new_index)
-
     def add_constraint(self, model, constraint):
         _refuse_deferrable(model, [constraint])
         refuse_clock(model, constraint)
@@ -120,7 +112,7 @@ class DatabaseSchemaEditor(PlainSchemaEditor):
         if fields and include:  # SQLite covers a query by the last columns of the key
             by_column = {field.column: field for field in model._meta.local_concrete_fields}
             fields = [*fields, *(by_column[column] for column in include)]
-        options = index_options(self, model, using.removeprefix(" USING "), {**kwargs, "fields": fields})
+        options = index_options(self.connection, model, using.removeprefix(" USING "), {**kwargs, "fields": fields})
         return super()._create_index_sql(model, **options)
 
     def _index_include_sql(self, model, columns):  # noqa: ARG002 - Django's signature

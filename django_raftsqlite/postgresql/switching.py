@@ -226,7 +226,6 @@ class Table:
 
     def change(self, editor: Any) -> None:
         """Make the changes, and keep the indexes and triggers that the model does not declare."""
-        editor.fills_empty_indexes = True
         if self._columns or self._checks:
             self._rebuild(editor)
             return

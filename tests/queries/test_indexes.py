@@ -442,12 +442,12 @@ def test_an_index_goes_with_its_column(posts: Any, operations: list[Any]) -> Non
     assert not any(run(f"SELECT 1 FROM {table}") for table in catalog.TABLES)
 
 
-def test_no_migration_builds_an_index_that_an_earlier_release_left_empty(posts: Any) -> None:
+def test_a_rebuild_fills_an_index_that_an_earlier_release_left_empty(posts: Any) -> None:
     old = migrations.RunSQL("DROP INDEX by_tag; CREATE INDEX by_tag ON indexed_post ((0)) WHERE 0")
     rebuild = migrations.AddField("Post", "code", models.IntegerField(unique=True, null=True))
     migrate(posts.model, old, rebuild, migrations.RenameIndex("Post", "renamed", "by_tag"))
     build()
-    assert not catalog.stored(run)
+    assert [(index.name, bool(index.serving)) for index in catalog.stored(run)] == [("renamed", True)]
 
 
 def test_an_index_is_built_under_an_old_protocol_and_serves_after_the_upgrade(tmp_path: Path) -> None:

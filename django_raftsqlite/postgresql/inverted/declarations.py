@@ -1,8 +1,8 @@
-"""The terms of a model's GinIndex or GistIndex that an inverted index can serve."""
+"""What a model's GinIndex or GistIndex becomes: the stub of an inverted index, an ordinary index, or an empty one."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import lru_cache
 from itertools import zip_longest
@@ -23,8 +23,8 @@ from ...sqlite.text import located_tokens
 from .. import functions
 from ..containers import field_of, is_container
 from ..expressions.search import search_type
-from ..expressions.types import type_of, type_of_field
-from .catalog import STUB_MARK, Term
+from ..expressions.types import column_field, type_of, type_of_field
+from .catalog import STUB_MARK, Term, stub_condition
 
 METHODS: Final = ("gin", "gist")
 _PRIMARY_KEYS: Final = frozenset(("integer", "text", "uuid", "date", "datetime", "inet"))
@@ -114,6 +114,30 @@ def _is_immutable(term: Term) -> bool:
         except apsw.SQLError:
             return False
     return True
+
+
+def can_build(method: str, fields: Sequence[Any], opclasses: Sequence[str]) -> bool:
+    """Return whether an index of SQLite serves the same queries as one with this method of PostgreSQL's."""
+    if method in {"", "btree", "hash", "brin"}:
+        return True
+    # On ordinary columns, the other methods compare whole values too.
+    fields = [column_field(each) for each in fields]
+    is_special = any(is_container(each) or each.db_type.__module__.startswith("django.contrib.") for each in fields)
+    return bool(fields) and not opclasses and not is_special and (method != "bloom" or len(fields) == 1)
+
+
+def index_options(connection: Any, model: Any, method: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options of SQLite's counterpart of an index with this method."""
+    if method in METHODS and (terms := terms_of(model, options, connection)):
+        by_column = {field.column: field for field in model._meta.concrete_fields}
+        fields = [by_column[column] for term in terms for column in term.columns]
+        sql = f"CREATE INDEX %(name)s ON %(table)s (%(columns)s) {stub_condition(terms)}"
+        return {"name": options["name"], "sql": sql, "fields": fields}
+    if can_build(method, options.get("fields") or (), options.get("opclasses") or ()):
+        return options
+    # An index without entries costs nothing, and later migrations can rename or remove it.
+    sql = "CREATE INDEX %(name)s ON %(table)s ((0)) WHERE 0"
+    return {"name": options["name"], "sql": sql, "expressions": models.Value(0)}  # a rebuild relabels these
 
 
 def is_served(model: Any, index: Any, connection: Any) -> bool:
