@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from itertools import dropwhile, islice
+from itertools import islice
 from traceback import extract_stack
 from typing import Any
 
 from ..dbapi import Connection
 from ..dbapi.errors import borrowed
 from ..sqlite.service_tables import DERIVED, NOT_DERIVED
-from ..sqlite.text import DML, Token, folded, outer_tokens, quoted, tokens, traits
+from ..sqlite.text import DML, Token, folded, outer_tokens, quoted, target_table, tokens, traits
 from .stored import savepoint
 
 _REFERENCES = """
@@ -36,7 +36,6 @@ AND ifnull(parent.name = key."to" COLLATE NOCASE, parent.pk = key.seq + 1) GROUP
 _KEYS_PER_STATEMENT = 500
 
 _WITH_TRIGGERS = f"SELECT lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger' AND {NOT_DERIVED}"
-_BEFORE_TARGET = frozenset({"OR", "ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE", "INTO", "FROM"})
 _HEAD = 12
 """The number of tokens within which a statement names its table and its action."""
 
@@ -87,10 +86,10 @@ class WrittenTables:
 
     def _note(self, sql: str) -> None:
         verb = traits(sql).verb
-        head = list(islice(_after(verb, sql), _HEAD))
+        head = list(islice((token for token in tokens(sql) if token.text != ";"), 1, _HEAD))
         words = [token.text.upper() for token in head]
         if verb in DML:
-            table = _table(list(dropwhile(lambda token: token.text.upper() in _BEFORE_TARGET, head)))
+            table = target_table(sql)
             self.names.add(table)
             self.recorded_migration |= (verb, table) == ("INSERT", "django_migrations")
         elif verb == "CREATE":
@@ -112,7 +111,7 @@ def cascading(editor: Any, execute: Callable[..., Any], sql: str, *others: Any) 
 
     Foreign keys cannot simply be on, because the DROP TABLE of a rebuild would then delete all children.
     """
-    table = _table([*islice(_after("DELETE", sql), 1, _HEAD)]) if traits(sql).verb == "DELETE" else ""
+    table = target_table(sql) if traits(sql).verb == "DELETE" else ""
     actions = table and editor.look_up(_ACTIONS, table)
     if not actions or not (editor.skips_foreign_sql or "execute_sql" in {each.name for each in extract_stack()}):
         return execute(sql, *others)  # raw SQL that was written for SQLite may rely on having no actions
@@ -146,14 +145,6 @@ def _act(editor: Any, actions: list[Any], deleted: list[Any]) -> None:
 
 def _keys(actions: list[Any]) -> str:
     return ", ".join(key for _, _, key, _ in actions)
-
-
-def _after(verb: str, sql: str) -> Iterator[Token]:
-    rest, depth = tokens(sql), 0
-    for token in rest:
-        depth += {"(": 1, ")": -1}.get(token.text, 0)
-        if depth == 0 and token.text.upper() == verb:
-            yield from rest
 
 
 def _table(words: list[Token]) -> str:

@@ -15,16 +15,7 @@ from django.db import ProgrammingError
 from django.db.backends.utils import strip_quotes
 
 from ..sqlite.sql.create_table import Clause
-from ..sqlite.text import (
-    folded,
-    has_keyword,
-    located_tokens,
-    names,
-    quoted,
-    tokens,
-    traits,
-    without_comments,
-)
+from ..sqlite.text import folded, has_keyword, located_tokens, names, quoted, tokens, traits, without_comments
 from .advice import inform, warn, warn_of_drop
 from .dropping import BY_DJANGO, drop_computed_from, drop_parts, needs
 from .rebuild import Participant
@@ -80,7 +71,7 @@ class Undeclared:
         for part in kept.parts:
             if _label(part) not in present:
                 editor.execute(_marked(part.sql), None)
-        self._name_as_kept([each for each in self._labels(table) if each in staying])
+        self.name_as_kept([each for each in self._labels(table) if each in staying])
         for each in gone:
             warn_of_drop(*_label(each), self._table, needs(removed.column))
         for kind, name in lost:
@@ -140,12 +131,9 @@ class Undeclared:
             return nullcontext()
         return _replacing_column(self._editor, self._table, _column(field))
 
-    def name_as_kept(self) -> None:
-        """Name what is undeclared, since a later migration may add the same under another name."""
-        self._name_as_kept(self._labels(self._read()))
-
-    def _name_as_kept(self, labels: Sequence[tuple[str, str]]) -> None:
-        for kind, name in labels:
+    def name_as_kept(self, labels: Sequence[tuple[str, str]] | None = None) -> None:
+        """Name these parts, or all undeclared ones, since a later migration may add them under other names."""
+        for kind, name in self._labels(self._read()) if labels is None else labels:
             inform(f"Kept the {kind} {name} of {self._table}.")
 
     def constraints(self) -> list[str]:
