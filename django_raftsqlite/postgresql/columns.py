@@ -22,13 +22,6 @@ from .expressions.types import NUMBERS, column_field, type_of_field
 from .expressions.wide_decimals import as_written
 
 
-def converted_sql(connection: Any, field: Any, source: Any, target: Any) -> str:
-    """Return the SQL that reads a field's column as the field ``source``, and converts the value for ``target``."""
-    column = Col(None, field, source)  # type: ignore[arg-type]
-    value = as_container(column, target, cuts=False) if is_array(target) else assigned(target, column, connection)
-    return _literal_sql(connection, Query(None), value)
-
-
 def _literal_sql(connection: Any, query: Any, expression: Any) -> str:
     sql, params = query.get_compiler(connection=connection).compile(expression)
     return str(sql % tuple(map(connection.schema_editor().quote_value, params)))
@@ -115,9 +108,8 @@ class Conversions:
         """Convert a column whose table Django has not rebuilt."""
         same_table = self._table(old) == self._table(new)
         if old.is_relation and same_table and type_of_field(old).kind != type_of_field(new).kind:
-            self._editor._remake_table(
-                new.model
-            )  # Django 5.2 overlooks hidden relations, and keys that refer to keys
+            # Django 5.2 overlooks hidden relations, and keys that refer to keys.
+            self._editor._remake_table(new.model)
             return
         self._pending = self._pending[1:]
         column, value = self._editor.quote_name(new.column), self._converted(new, old, new)
@@ -144,9 +136,11 @@ class Conversions:
         return str(self._editor.quote_name(field.model._meta.db_table))
 
     def _converted(self, stored: Any, old: Any, new: Any) -> str:
-        """Return the SQL of a converted column. A column without values needs no cast, so none has to exist."""
+        """Return the SQL that reads a column as ``old``, and converts it. An empty column needs no cast to exist."""
+        connection, read = self._editor.connection, Col(None, stored, old)  # type: ignore[arg-type]
         try:
-            return converted_sql(self._editor.connection, stored, old, new)
+            value = as_container(read, new, cuts=False) if is_array(new) else assigned(new, read, connection)
+            return _literal_sql(connection, Query(None), value)
         except NotSupportedError as error:
             column: str = self._editor.quote_name(stored.column)
             if not self._editor.collect_sql and self._editor.look_up(

@@ -32,14 +32,6 @@ def deferrable_faults(model: Any, constraints: Iterable[Any]) -> Iterator[str]:
             )
 
 
-def unknown_sql(what: str) -> NotSupportedError:
-    """Return the error for SQL of Django's that must be edited, but does not have the expected form."""
-    return NotSupportedError(
-        f'"compatibility": "postgresql" cannot find {what} in the SQL of Django {django.__version__}. '
-        "Upgrade django-raftsqlite, or go back to your previous Django."
-    )
-
-
 def _substitute(field: Any) -> str:
     """Return the SQL of a value that no value of the field equals."""
     field = field.output_field if getattr(field, "generated", False) else field
@@ -86,6 +78,9 @@ def with_conflict_target(sql: str, inserted: list[Any], columns: list[str], conn
                 target = ColumnsWithEqualNulls(meta.db_table, fields, connection)
                 before, found, after = sql.partition(f"({', '.join(map(target.quote_name, columns))})")
                 if not found:
-                    raise unknown_sql("the columns of ON CONFLICT")
+                    raise NotSupportedError(
+                        '"compatibility": "postgresql" cannot find the columns of ON CONFLICT in the SQL of Django '
+                        f"{django.__version__}. Upgrade django-raftsqlite, or go back to your previous Django."
+                    )
                 return f"{before}({target}){after}"
     return sql

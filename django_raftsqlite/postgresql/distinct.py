@@ -13,8 +13,8 @@ from django.db.models.sql.where import ExtraWhere, WhereNode
 from ..sqlite.text import has_keyword
 from .collation.expressions import sort_key
 from .expressions.by_value import sortable
-from .expressions.sql import call, fill, is_condition, ordinary
-from .grouping import has_real_key, key_columns, rows_and_condition
+from .expressions.sql import fill, is_condition, joined, ordinary
+from .grouping import has_real_key, key_columns, rows_and_condition, sorted_by
 from .index_terms import is_column, lead_an_index
 from .shortcuts import Shortcut
 from .translations import Sql
@@ -40,7 +40,7 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
     """Return the SQL of each term of the order, and its direction. A term names no column of the result."""
     found: list[tuple[Sql, str]] = []
     for term, _ in order_by:
-        for each in key_columns(getattr(term.expression, "source", term.expression)):
+        for each in key_columns(sorted_by(term)):
             copy = term.copy()
             copy.expression = each
             sql, params = compiler.compile(copy)
@@ -50,11 +50,6 @@ def _ordering(compiler: Any, order_by: list[Any]) -> list[tuple[Sql, str]]:
                 value = f"({value})"
             found.append(((value, list(params)), direction))
     return found
-
-
-def _joined(parts: list[Sql]) -> Sql:
-    sql, params = call("", *parts)
-    return sql[1:-1], params
 
 
 def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], str]:
@@ -69,7 +64,9 @@ def numbering_columns(compiler: Any, order_by: list[Any]) -> tuple[list[Any], st
     ordering += [(key, " ASC NULLS LAST") for key in keys if key not in values]
     within = [fill(f"{{0}}{direction}", value) for value, direction in ordering if value not in keys]
     window = "PARTITION BY {0} ORDER BY {1}" if within else "PARTITION BY {0}"
-    columns = [(None, fill(f"row_number() OVER ({window})", _joined(keys), _joined(within)), "place in group")]
+    columns = [
+        (None, fill(f"row_number() OVER ({window})", joined(", ", keys), joined(", ", within)), "place in group")
+    ]
     outer = [(value, direction) for value, direction in ordering if value in keys]
     columns += [(None, value, f"group {place}") for place, (value, _) in enumerate(outer)]
     order_of_groups = [f'"group {place}"{direction}' for place, (_, direction) in enumerate(outer)]
@@ -96,7 +93,7 @@ def _can_look_up_groups(compiler: Any, keys: list[Any], within: list[Sql]) -> bo
 
 def _has_only_one_plan(query: Any, keys: list[Any], order_by: list[Any]) -> bool:
     """Return whether one index has the groups and the order within them, and no condition offers another index."""
-    ordered = [getattr(term.expression, "source", term.expression) for term, _ in order_by[len(keys) :][:1]]
+    ordered = [sorted_by(term) for term, _ in order_by[len(keys) :][:1]]
     is_alone = not query.where and query.count_active_tables() == 1
     return is_alone and lead_an_index(keys, None) and lead_an_index([*keys, *ordered], None)
 
@@ -122,7 +119,7 @@ def _keep_first_rows(compiler: Any, keys: list[str], order_of_groups: list[str],
     equal = " AND ".join(f'{key} IS "the groups"."group {place}"' for place, key in enumerate(keys))
     first = fill("SELECT {0} FROM {1} WHERE ({2}) AND {3}", pk, rows, condition, (equal, []))
     if within:
-        first = fill("{0} ORDER BY {1}", first, _joined(within))
+        first = fill("{0} ORDER BY {1}", first, joined(", ", within))
     template = '({0}) AND {1} IN (SELECT ({2} LIMIT 1) FROM ({3}) AS "the groups")'
     sql, params = fill(template, condition, pk, first, groups)
     compiler.where = WhereNode([ExtraWhere([sql], params)])  # type: ignore[list-item]

@@ -34,6 +34,11 @@ def key_columns(node: Any) -> list[Any]:
     return node.get_cols() if isinstance(node, ColPairs) else [node]
 
 
+def sorted_by(term: Any) -> Any:
+    """Return the expression of an OrderBy, also if that names a selected column."""
+    return getattr(term.expression, "source", term.expression)
+
+
 def _inputs(node: Any) -> Iterator[Any]:
     """Yield the columns, aggregates and opaque expressions from which an expression is computed."""
     if isinstance(node, Ref):
@@ -122,14 +127,12 @@ class GroupingByKeys:
         """Return ORDER BY and GROUP BY of a slice. If both have the same terms, SQLite stops after the slice."""
         if not (self._keys and order_by) or self.query.high_mark is None or self.query.distinct:
             return order_by, group_by
-        columns = [getattr(term.expression, "source", term.expression) for term, _ in order_by]
+        columns = [sorted_by(term) for term, _ in order_by]
         is_sorted_by_row = all(is_column(each) and each.alias == self._keys[0].alias for each in columns)
         if not is_sorted_by_row or not lead_an_index(columns[:1], self.where):
             return order_by, group_by
-        if any(each.target.null for each in columns) or not self.takes(
-            Shortcut.GROUPING
-        ):  # GROUP BY cannot put NULL last
-            return order_by, group_by
+        if any(each.target.null for each in columns) or not self.takes(Shortcut.GROUPING):
+            return order_by, group_by  # GROUP BY cannot put NULL last
         missing = [key for key in self._keys if key.target not in {each.target for each in columns}]
         added = [models.OrderBy(key, descending=order_by[-1][0].descending) for key in missing]
         order_by = [*order_by, *((term, (*self.compile(term), False)) for term in added)]

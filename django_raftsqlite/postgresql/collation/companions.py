@@ -6,13 +6,11 @@ Companions follow from the stored schema alone, so they need no model, and SQLit
 from __future__ import annotations
 
 import re
-from contextlib import closing
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ...common.interruptions import raise_if_interruption
-from ...common.unhooked import UnhookedConnection
-from ...sqlite.determinism.functions import register
+from ...sqlite.determinism.capabilities import scratch_connection
 from ...sqlite.service_tables import COMPANION, PREFIX
 from ...sqlite.sql.create_table import ColumnClauses, clauses_of, columns_of, definitions, split
 from ...sqlite.sql.table_keys import index_terms
@@ -136,8 +134,7 @@ def _is_plain_text(column: ColumnClauses) -> bool:
 @lru_cache(maxsize=1024)
 def _gives_text(expression: str, row: str) -> bool:
     """Return whether an expression makes a text of a sample row, in which each key of JSON has a text."""
-    with closing(UnhookedConnection(":memory:")) as connection:
-        register(connection, [functions.register])
+    with scratch_connection([functions.register]) as connection:
         for name, count in (("json_type", 2), ("->>", 2), ("pg1_json_text", 1)):
             connection.create_scalar_function(name, lambda *_: "text", count)
         try:

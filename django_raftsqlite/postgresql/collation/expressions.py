@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 from django.db import models
 from django.db.models import functions, lookups
@@ -19,17 +19,13 @@ from django.db.models.sql.compiler import PositionRef
 from ..expressions import types
 from ..expressions.calls import outer_call, text_of
 from ..expressions.rewriting import indexed
-from ..expressions.sql import argument, by_django, call, fill, ordinary, over
+from ..expressions.sql import COMPARISONS, INEQUALITIES, argument, by_django, call, fill, ordinary, over
+from ..expressions.types import unwrapped
 from ..functions.collation import CASELESS, EN_US
 from ..index_terms import is_indexed
 from ..translations import Sql, is_customized, translates, translations_of, writes_own_sql
 from .derivation import Collated, collation_of
 from .names import meaning_of
-
-INEQUALITIES: Final = (
-    *(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual),
-    lookups.Range,
-)
 
 
 def _key(node: Any, collation: str) -> Any:
@@ -106,10 +102,6 @@ def _members(row: Sql) -> list[Sql]:
     return [] if name else [(each, list(islice(params, each.replace("%%", "").count("%s")))) for each in texts]
 
 
-def _unwrapped(node: Any) -> Any:
-    return _unwrapped(node.expression) if isinstance(node, models.ExpressionWrapper) else node
-
-
 def _comparable_row(row: Sql, collations: list[str | None]) -> Sql:
     """Return a row value or a subquery, with a key in the place of each text that has an order of ours."""
     keys = ", ".join(f"{name or ''}({{{place}}})" for place, name in enumerate(collations))
@@ -119,15 +111,15 @@ def _comparable_row(row: Sql, collations: list[str | None]) -> Sql:
     return fill(f'(WITH "the row"({", ".join(names)}) AS {{0}} SELECT {keys.format(*names)} FROM "the row")', row)
 
 
-@translates(lookups.Exact, lookups.In, *INEQUALITIES)
+@translates(*COMPARISONS)
 def _rows(node: Any, compiler: Any) -> Sql | None:
     """Compare row values member by member, whatever type they declare, so that pages follow ``order_by()``."""
-    if type(node.lhs) is Col or not (isinstance(lhs := _unwrapped(node.lhs), Tuple) or writes_own_sql(lhs)):
+    if type(node.lhs) is Col or not (isinstance(lhs := unwrapped(node.lhs), Tuple) or writes_own_sql(lhs)):
         return None
     text = text_of(lhs)
     if (text and not _members((f"({text})", []))) or not (members := _members(row := compiler.compile(lhs))):
         return None
-    sides = [getattr(each, "source_expressions", ()) for each in (lhs, _unwrapped(node.rhs))]
+    sides = [getattr(each, "source_expressions", ()) for each in (lhs, unwrapped(node.rhs))]
     if len(sides[0]) != len(members) or not isinstance(node, INEQUALITIES):  # raw SQL keeps SQLite's order
         return by_django(node, compiler)
     is_range = isinstance(node, lookups.Range)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import closing
 from functools import lru_cache
 from typing import Any, Final
 
@@ -16,8 +15,8 @@ from django.apps import apps
 from django.conf import settings
 from django.db.migrations.loader import MigrationLoader
 
-from ...common.unhooked import UnhookedConnection
-from ...sqlite.determinism.functions import Registrar, register
+from ...sqlite.determinism.capabilities import scratch_connection
+from ...sqlite.determinism.functions import Registrar
 from ..functions.collation import CASELESS, ICU
 
 BINARY: Final = "BINARY"
@@ -43,11 +42,8 @@ def meaning_of(name: str, connection: Any) -> str | None:
 
 @lru_cache(maxsize=16)
 def _registered(registrars: tuple[Registrar, ...]) -> frozenset[str]:
-    with closing(UnhookedConnection(":memory:")) as connection:
-        register(connection, registrars)
-        return frozenset(
-            str(name).lower() for (name,) in connection.execute("SELECT name FROM pragma_collation_list")
-        )
+    with scratch_connection(registrars) as connection:
+        return frozenset(str(name).lower() for _, name in connection.execute("PRAGMA collation_list"))
 
 
 @lru_cache(maxsize=1)

@@ -9,16 +9,13 @@ from django.db.models import lookups
 from django.db.models.sql.where import AND, WhereNode
 
 from ..expressions.rewriting import walk
-from ..expressions.sql import Rewritten
+from ..expressions.sql import INEQUALITIES, Rewritten
 from ..functions.collation import EN_US
+from ..grouping import sorted_by
 from ..index_terms import conditions_of, indexes_of, is_column, lead_an_index
 from ..shortcuts import Shortcut
 from .derivation import collation_of
-from .expressions import INEQUALITIES, by_keys, sort_key
-
-
-def _sorted_by(term: Any) -> Any:
-    return getattr(term.expression, "source", term.expression)
+from .expressions import by_keys, sort_key
 
 
 class SortingByKeys:
@@ -57,7 +54,7 @@ class SortingByKeys:
         order_by, group_by = super().in_index_order(order_by, group_by)  # type: ignore[misc]
         if not self.connection.collation or self.query.combinator:
             return order_by, group_by
-        columns = [_sorted_by(term) for term, _ in order_by]
+        columns = [sorted_by(term) for term, _ in order_by]
         if not (compared := self._compared_columns(columns)):
             return order_by, group_by
         if group_by:
@@ -71,8 +68,8 @@ class SortingByKeys:
             terms: list[Any] = [Rewritten(each, by_keys, models.BooleanField()) for each in needed]
             self.where = WhereNode([*conditions_of(self.where, AND), *terms])
         fixed = [each.lhs for each in equalities if isinstance(each.rhs, str)]
-        order_by = [(term, sql) for term, sql in order_by if _sorted_by(term) not in fixed]
-        if self._lists_values and order_by and self._has_key(_sorted_by(order_by[0][0])):
+        order_by = [(term, sql) for term, sql in order_by if sorted_by(term) not in fixed]
+        if self._lists_values and order_by and self._has_key(sorted_by(order_by[0][0])):
             # The plain index leads from one value to the next. A plus keeps SQLite from reading a whole companion.
             term, (sql, *rest) = order_by[0]
             order_by[0] = term, (f"+{sql}", *rest)

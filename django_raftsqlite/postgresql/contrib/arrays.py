@@ -14,8 +14,8 @@ from django.db.models.expressions import Col
 from ..containers import element_type, field_of, is_array, stored_array
 from ..expressions.collecting import collected
 from ..expressions.containers import array_operand, element, is_constructor
-from ..expressions.json import joined, parameter
-from ..expressions.sql import Rewritten, fill
+from ..expressions.json import parameter
+from ..expressions.sql import Rewritten, call, fill, joined
 from ..functions import arrays
 from ..translations import Sql, translates
 
@@ -58,11 +58,11 @@ def _lookup(node: Any, compiler: Any) -> Sql:
         if not values or is_array(field.base_field):
             return exact
         template = "(({0} = '[]' OR {0} ->> 0 IN {1}) AND {2})"  # most rows fail at their first element
-        return fill(template, lhs, joined(", ", list(map(parameter, values))), exact) if len(values) < 1000 else exact
+        return fill(template, lhs, call("", *map(parameter, values)), exact) if len(values) < 1000 else exact
     tests = [_occurs(lhs, each, field) for each in values] if len(values) <= _MOST_TESTS else []
     if tests and None not in tests:
-        return joined(" AND " if node.lookup_name == "contains" else " OR ", list(filter(None, tests)))
-    return fill(f"pg1_array_{node.lookup_name}({{0}}, {{1}})", lhs, rhs)
+        return fill("({0})", joined(" AND " if node.lookup_name == "contains" else " OR ", [*filter(None, tests)]))
+    return call(f"pg1_array_{node.lookup_name}", lhs, rhs)
 
 
 @translates(array.ArrayLenTransform)
@@ -88,9 +88,7 @@ def _slice(node: Any, compiler: Any) -> Sql:
     if isinstance(node.lhs, Col) and node.end is not None and 0 < node.start <= node.end < min(node.start + 8, 2**31):
         elements = ", ".join(f"{{0}} -> {place:d}" for place in range(node.start - 1, node.end))
         return fill(f"(substr({{0}}, 1, 1) || concat_ws(',', {elements}) || ']')", compiler.compile(node.lhs))
-    return fill(
-        "pg1_array_slice({0}, {1}, {2})", compiler.compile(node.lhs), parameter(node.start), parameter(node.end)
-    )
+    return call("pg1_array_slice", compiler.compile(node.lhs), parameter(node.start), parameter(node.end))
 
 
 @translates(ArraySubquery)

@@ -12,17 +12,13 @@ from django.db.models.expressions import Col
 
 from ..expressions.casts import as_text
 from ..expressions.search import call_by_name, cast, computed, configured, constant, operand, to_tsvector
-from ..expressions.sql import argument, call, fill
+from ..expressions.sql import argument, call, fill, joined
 from ..functions.search import headlines, queries
 from ..translations import Sql, translates
 
 _MAX_TERMS: Final = 16
 """The most terms that SQLite looks for in a stored vector, before or instead of a call of Python."""
 _PLAIN_LEXEME: Final = re.compile(r"[^ :'\\*?\[]{1,100}")
-
-
-def _joined(joiner: str, parts: list[Sql]) -> Sql:
-    return joiner.join(sql for sql, _ in parts), [each for _, params in parts for each in params]
 
 
 @translates(search.SearchConfig)
@@ -33,7 +29,7 @@ def _config(node: Any, compiler: Any) -> Sql:
 @translates(search.SearchVector)
 def _vector(node: Any, compiler: Any) -> Sql:
     texts = [fill("ifnull({0}, '')", argument(each, compiler, as_text)) for each in node.source_expressions]
-    sql = to_tsvector(configured(node.config, compiler), _joined(" || ' ' || ", texts))
+    sql = to_tsvector(configured(node.config, compiler), joined(" || ' ' || ", texts))
     return call("pg1_setweight", sql, argument(node.weight, compiler)) if node.weight else sql
 
 
@@ -106,10 +102,10 @@ def _by_patterns(query: queries.Query, vector: Sql) -> tuple[Sql, bool]:
         return fill("(NOT {0})", sql) if is_exact else ("1", []), is_exact
     if query.operator == queries.PHRASE:  # in a phrase, "!a" matches also where "a" occurs elsewhere
         terms = [_by_patterns(each, vector)[0] for each in query.operands if isinstance(each, queries.Term)]
-        return fill("({0})", _joined(" AND ", terms or [("1", [])])), False
+        return fill("({0})", joined(" AND ", terms or [("1", [])])), False
     parts = [_by_patterns(each, vector) for each in query.operands]
-    joined = _joined(" OR " if query.operator == queries.OR else " AND ", [sql for sql, _ in parts])
-    return fill("({0})", joined), all(is_exact for _, is_exact in parts)
+    both = joined(" OR " if query.operator == queries.OR else " AND ", [sql for sql, _ in parts])
+    return fill("({0})", both), all(is_exact for _, is_exact in parts)
 
 
 _DISTANCES: Final[dict[type, str]] = {

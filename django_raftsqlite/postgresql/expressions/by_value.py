@@ -28,11 +28,10 @@ from ..functions import json as jsonb
 from ..functions.collation import CONTAINER_ORDERS, EN_US
 from ..translations import Sql, translates
 from .containers import array_operand, is_constructor
-from .json import constant, document, is_cheap, joined, located, parameter
-from .sql import NO_COLLATION, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal
-from .types import TEXT, type_of_field
+from .json import constant, document, is_cheap, located, parameter
+from .sql import NO_COLLATION, OPERATORS, PartitionKey, Rewritten, argument, call, fill, ordinary, refusal
+from .types import TEXT, rule_for, type_of_field
 
-_OPERATORS = {"gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
 _MOST_SPELLINGS = 64
 _MOST_PARAMETERS = 10_000
 
@@ -134,7 +133,7 @@ def _equality(node: Any, compiler: Any) -> Sql | None:
         return fill(template, _equality_key(node.lhs, compiler), rows)
     if is_json(field):
         return _json_among(node, values, compiler)
-    others = joined(", ", [_operand(each, node, compiler) for each in values])
+    others = call("", *(_operand(each, node, compiler) for each in values))
     return fill("{0} IN {1}", ordinary(node.lhs, compiler), others)
 
 
@@ -144,12 +143,12 @@ def _json_among(node: Any, values: list[Any], compiler: Any) -> Sql:
     texts = [_text_of(each, node, compiler) for each in values]
     spellings = [text and jsonb.spellings(text, _MOST_SPELLINGS) for text in texts]
     if all(spellings) and len(listed := [text for each in spellings for text in each or ()]) <= _MOST_PARAMETERS:
-        return fill("{0} IN {1}", lhs, joined(", ", list(map(parameter, listed))))
+        return fill("{0} IN {1}", lhs, call("", *map(parameter, listed)))
     others = [
         _equality_key(each, compiler) if text is None else parameter(jsonb.by_value(text))
         for each, text in zip(values, texts, strict=True)
     ]
-    exact = fill("{0} IN {1}", _equality_key(node.lhs, compiler), joined(", ", others))
+    exact = fill("{0} IN {1}", _equality_key(node.lhs, compiler), call("", *others))
     if len(texts) > 1 or texts[0] is None or not is_cheap(node.lhs):
         return exact
     start = jsonb.common_start(texts[0])  # lets an index narrow the search
@@ -167,11 +166,11 @@ def _sort_key(value: Any, node: Any, compiler: Any) -> Sql:
     return parameter(None) if key is None else (f"X'{key.hex()}'", [])
 
 
-@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
+@translates(*OPERATORS)
 def _inequality(node: Any, compiler: Any) -> Sql | None:
     if not is_container(field := field_of(node.lhs)):
         return None
-    sign = _OPERATORS[node.lookup_name]
+    sign = rule_for(OPERATORS, node)
     exact = fill(f"{{0}} {sign} {{1}}", _sort_key(node.lhs, node, compiler), _sort_key(node.rhs, node, compiler))
     text = _text_of(node.rhs, node, compiler) if is_cheap(node.lhs) else None
     if text is not None and '"' in text and prefix(field, compiler) in CONTAINER_ORDERS:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from django.db import models
 from django.db.models import functions, lookups
@@ -14,13 +14,8 @@ from ..collation.expressions import sort_key
 from ..translations import Sql, translates
 from . import calls, everyday, types
 from .casts import as_address, coerced, without_midnight
-from .sql import Rewritten, by_django, fill
+from .sql import COMPARISONS, INEQUALITIES, Rewritten, by_django, fill
 from .types import MOMENTS, Type, type_of
-
-_ORDERING: Final = (
-    *(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual),
-    lookups.Range,
-)
 
 
 def _operand(node: Any, lhs: Type) -> Any:
@@ -41,9 +36,9 @@ def _constants_fit(node: Any, found: Type, field: Any) -> bool:
     return is_alike or everyday.is_cast(node)  # SQLite converts what is compared with a cast
 
 
-@translates(lookups.Exact, lookups.In, *_ORDERING)
+@translates(*COMPARISONS)
 def _comparison(node: Any, compiler: Any) -> Sql | None:
-    direct, ordered = node.rhs_is_direct_value(), isinstance(node, _ORDERING)
+    direct, ordered = node.rhs_is_direct_value(), isinstance(node, INEQUALITIES)
     if direct and type(node.lhs) is Col and not ordered:
         return None  # by far the most frequent case
     if not isinstance(node.lhs, models.expressions.BaseExpression) or isinstance(node.lhs, ColPairs):
@@ -107,7 +102,7 @@ def _in_subquery(copy: Any, compiler: Any, lhs: Type) -> Sql | None:
 @translates(models.Lookup)
 def _note_set(node: Any, compiler: Any) -> None:
     """Note that the right side of a lookup such as `in` may have many rows."""
-    if getattr(node.rhs, "subquery", False) and not isinstance(node, (lookups.Exact, *_ORDERING)):
+    if getattr(node.rhs, "subquery", False) and not isinstance(node, (lookups.Exact, *INEQUALITIES)):
         compiler.row_sets.append(node.rhs)
 
 

@@ -14,17 +14,10 @@ from ..translations import Sql, translates
 from . import zones
 from .quick_times import whole_seconds
 from .rewriting import either, indexed, may_repeat, rewrite
-from .sql import by_django, fill, ordinary
-from .types import rule_for, type_of
-from .units import unwrapped
+from .sql import COMPARISONS, OPERATORS, by_django, fill, ordinary
+from .types import rule_for, type_of, unwrapped
 
-_OPERATORS: Final[dict[type, str]] = {
-    lookups.Exact: "=",
-    lookups.GreaterThan: ">",
-    lookups.GreaterThanOrEqual: ">=",
-    lookups.LessThan: "<",
-    lookups.LessThanOrEqual: "<=",
-}
+_OPERATORS: Final[dict[type, str]] = {lookups.Exact: "=", **OPERATORS}
 _MAX_RANGES: Final = 100
 _DAY: Final = timedelta(days=1)
 
@@ -33,7 +26,7 @@ def _is_datetime_column(node: Any) -> bool:
     return type(node) is Col and type_of(node).kind == "datetime"
 
 
-@translates(*_OPERATORS, lookups.In, lookups.Range)
+@translates(*COMPARISONS)
 def _comparison(node: Any, compiler: Any) -> Sql | None:
     if type(node.lhs) is functions.TruncDate and _is_datetime_column(node.lhs.lhs):
         return _on_days(node, compiler) if node.rhs_is_direct_value() else _near_day(node, compiler)

@@ -25,7 +25,7 @@ from ..translations import Sql, is_customized, translates
 from . import types
 from .float4 import is_real
 from .memo import memoized
-from .sql import NO_COLLATION, Rewritten, Writer, argument, call, fill, ordinary, over, refusal
+from .sql import NO_COLLATION, Writer, argument, by_branch, call, fill, ordinary, over, refusal
 from .types import number_of, rule_for, type_of
 
 _SAFE_DIGITS: Final = 14
@@ -142,8 +142,7 @@ class _Term(NamedTuple):
 
 def _term(node: Any, compiler: Any) -> _Term | None:
     """Return a node as a term, or None if the node is none."""
-    while type(node) is models.ExpressionWrapper:
-        node = node.expression
+    node = types.unwrapped(node)
     found = type_of(node)
     if found.kind not in {"integer", "numeric"} or found.places is None or found.places > _SAFE_DIGITS:
         return None
@@ -267,8 +266,7 @@ def _exact_choice(node: Any, compiler: Any) -> Sql:
         if isinstance(node, functions.NullIf):
             return fill(NO_COLLATION, fill("nullif({0} COLLATE pg1_decimal, {1})", *parts))
         return call("pg1_decimal_extreme", literal(isinstance(node, functions.Greatest)), *parts)
-    found: Sql = types.with_branches(node, lambda each: Rewritten(each, exact)).as_sql(compiler, compiler.connection)
-    return found
+    return by_branch(node, compiler, exact)
 
 
 def _exact_subquery(node: Any, compiler: Any) -> Sql:

@@ -22,18 +22,13 @@ from ..containers import computed, element_type, field_of, is_array, is_json, st
 from ..functions import json as jsonb
 from ..translations import Sql, translates, writes_own_sql
 from .casts import as_text
-from .sql import argument, call, fill, ordinary
+from .sql import argument, call, fill, joined, ordinary
 from .types import selected, type_of
 
 SPACED = "replace(replace(json_pretty({0}, ''), ',' || char(10), ', '), char(10), '')"
 """The template that adds the spaces of PostgreSQL's text to a canonical text."""
 _MOST_TESTS = 16
 """The number of conditions in plain SQL that one lookup may have."""
-
-
-def joined(separator: str, parts: list[Sql]) -> Sql:
-    """Join pieces of SQL, and put the result in parentheses."""
-    return f"({separator.join(sql for sql, _ in parts)})", [param for _, params in parts for param in params]
 
 
 def parameter(value: Any) -> Sql:
@@ -179,7 +174,7 @@ def _has_keys(node: Any, compiler: Any) -> Sql:
         return exact
     template = "(instr({0}, {1}) AND CASE unicode({0}) WHEN 123 THEN {0} -> {2} IS NOT NULL ELSE {3} END)"
     tests = [fill(template, whole, parameter(_key(name)[1:]), parameter(f"${_key(name)}"), exact) for name in names]
-    return joined(" AND " if needs_all else " OR ", tests)
+    return fill("({0})", joined(" AND " if needs_all else " OR ", tests))
 
 
 def _leaves(value: Any, path: str = "$") -> Iterator[tuple[str, Any]]:
@@ -208,9 +203,9 @@ def _containment(node: Any, compiler: Any) -> Sql:
             if not isinstance(each, list | dict):
                 needed.append(fill("instr({0}, {1})", whole, parameter(jsonb.by_value(jsonb.dump(each)))))
         if path != "$" and not isinstance(value, list | dict):
-            texts = joined(", ", [parameter(each) for each in jsonb.spellings(jsonb.dump(value), 2) or ()])
+            texts = call("", *map(parameter, jsonb.spellings(jsonb.dump(value), 2) or ()))
             decisive.append(fill("coalesce({0} -> {1} IN {2}, {0} != {0})", whole, parameter(path), texts))
-    return joined(" AND ", [*needed, *decisive, *([exact] if len(decisive) < len(leaves) else [])])
+    return fill("({0})", joined(" AND ", [*needed, *decisive, *([exact] if len(decisive) < len(leaves) else [])]))
 
 
 def to_json(node: Any, compiler: Any) -> Sql:

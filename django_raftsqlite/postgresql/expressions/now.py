@@ -62,13 +62,9 @@ def _shift(zone: str) -> str:
         weekday = rule.end.isoweekday() % 7
         ends.append((f"datetime(strftime('%Y-{earliest:%m-%d %H:%M:%S}', 'now'), 'weekday {weekday}')", rule))
     if not ends:
-        return _seconds(last) if last.shift else ""
-    cases = " ".join(f"WHEN datetime('now') < {end} THEN {_seconds(period)}" for end, period in ends)
-    return f"CASE {cases} ELSE {_seconds(last)} END"
-
-
-def _seconds(period: zones.Period) -> str:
-    return f"'{period.shift.total_seconds():.0f} seconds'"
+        return last.modifier if last.shift else ""
+    cases = " ".join(f"WHEN datetime('now') < {end} THEN {period.modifier}" for end, period in ends)
+    return f"CASE {cases} ELSE {last.modifier} END"
 
 
 def reads_clock(node: Any) -> bool:

@@ -25,10 +25,9 @@ _MAX_INNER_TESTS: Final = 4
 """The most tested operators that the operands of another test may contain, as each test repeats its operands."""
 
 _MATHEMATICS: Final[dict[type, str]] = {
-    **{each: f"pg1_{each.__name__.lower()}" for each in types.TRIGONOMETRIC},
     **{
         each: f"pg1_{each.__name__.lower()}"
-        for each in (functions.Exp, functions.Ln, functions.Power, functions.Sqrt)
+        for each in (*types.TRIGONOMETRIC, functions.Exp, functions.Ln, functions.Power, functions.Sqrt)
     },
     # SQLite's own give PostgreSQL's answer for every float.
     **{each: each.__name__.lower() for each in (functions.ATan, functions.ATan2, functions.Ceil, functions.Floor)},

@@ -15,7 +15,7 @@ from ...sqlite.text import masked
 from ..containers import field_of, is_container
 from ..translations import Sql, translates, writes_own_sql
 from . import calls, everyday, formulas, types
-from .sql import Rewritten, by_django, fill, ordinary, refusal
+from .sql import COMPARISONS, Rewritten, by_django, fill, ordinary, refusal
 
 logger = logging.getLogger("django_raftsqlite.postgresql")
 
@@ -51,8 +51,7 @@ def _may_be_number(node: Any) -> bool:
     return any(map(_may_be_number, types.passed_on(node)))
 
 
-@translates(lookups.Exact, lookups.In, lookups.Range)
-@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
+@translates(*COMPARISONS)
 def _comparison_with_digits(node: Any, compiler: Any) -> Sql | None:
     """Compare as numbers if SQL of an unknown type gives a number, and the constants are texts of digits."""
     if type(node.lhs) is Col or not (node.rhs_is_direct_value() and compiler.query.alias_cols):

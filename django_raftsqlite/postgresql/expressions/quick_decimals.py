@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from decimal import Decimal
-from functools import partial
 from typing import Any
 
 from django.db import models
-from django.db.models import functions, lookups
+from django.db.models import functions
 from django.db.models.expressions import Col, CombinedExpression, Ref
 
 from ..functions.decimals import OPERATIONS, STORED_DIGITS
@@ -15,10 +14,10 @@ from ..translations import Sql, translates
 from . import decimals, quick_times, types
 from .decimals import is_computed, literal
 from .rewriting import as_stored, either, once, remembered, rewrite, rewritten, unless, walk
-from .sql import Rewritten, Writer, call, fill
+from .sql import COMPARISONS, by_branch, call, fill
 from .totals import Rows
-from .types import type_of
-from .units import fitted, nearest, rounded, units_of, unwrapped
+from .types import type_of, unwrapped
+from .units import fitted, nearest, rounded, units_of
 
 
 @translates(CombinedExpression, functions.Abs, functions.Cast, functions.Ceil, functions.Floor, functions.Round)
@@ -36,8 +35,7 @@ def _nearest(node: Any, compiler: Any) -> Sql | None:
     return found and unless(found[1], call("pg1_number", decimals.exact(node, compiler)), found[0])
 
 
-@translates(lookups.Exact, lookups.In, lookups.Range)
-@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
+@translates(*COMPARISONS)
 def _with_long_constant(node: Any, compiler: Any) -> Sql | None:
     """Let Python compute what is compared with more than 15 digits, such as an average that was read before."""
     if type(node.lhs) is Col:
@@ -52,9 +50,8 @@ def _with_long_constant(node: Any, compiler: Any) -> Sql | None:
 def as_float(node: Any, compiler: Any) -> Sql | None:
     """Return a computed `numeric` as a float."""
     if found := units_of(node, compiler):
-        return unless(
-            found.rare, call("pg1_float", decimals.exact(node, compiler)), fill("({0} + 0.0)", found.number)
-        )
+        slow = call("pg1_float", decimals.exact(node, compiler))
+        return unless(found.rare, slow, fill("({0} + 0.0)", found.number))
     return None
 
 
@@ -83,15 +80,10 @@ def _passes_on(node: Any) -> bool:
     return isinstance(node, models.Case | functions.Coalesce) and is_computed(node)
 
 
-def _by_branch(node: Any, compiler: Any, write: Writer) -> Sql:
-    found: Sql = types.with_branches(node, partial(Rewritten, write=write)).as_sql(compiler, compiler.connection)
-    return found
-
-
 def exact(node: Any, compiler: Any) -> Sql:
     node = unwrapped(node)
     if _passes_on(node):
-        return _by_branch(node, compiler, exact)
+        return by_branch(node, compiler, exact)
     if type_of(node) == types.UNKNOWN and getattr(node, "value", None) is not None:
         return decimals.to_decimal(node, compiler)  # a branch's text must not pass for postfix notation
     needs_text = type_of(node).kind == "numeric" and not isinstance(node, models.Value)
@@ -137,7 +129,7 @@ def _postfix(node: Any, compiler: Any) -> Sql:
     if isinstance(node, functions.Extract) and (microseconds := quick_times.epoch(node, compiler)):
         return fill("({0} || 'e-6')", microseconds)
     if _passes_on(node):
-        return _by_branch(node, compiler, _postfix)
+        return by_branch(node, compiler, _postfix)
     return _operand(node, compiler)
 
 

@@ -15,7 +15,7 @@ from django.db.models.expressions import Col
 
 from ..functions.search import QUERY_FUNCTIONS, configurations, queries, ranks, vectors
 from ..translations import Sql, translates
-from . import types
+from . import formulas, types
 from .float4 import function_name
 from .rewriting import may_rewrite
 from .sql import Rewritten, argument, call, fill, refusal
@@ -165,7 +165,4 @@ def plain_call(node: Any, compiler: Any) -> Sql | None:
     """Translate a Func that does nothing but call one of these functions. Return None for any other node."""
     if not isinstance(node, models.Func) or (name := function_name(node)) not in _FUNCTIONS:
         return None
-    parts = ("template", "arg_joiner", "as_sql", "as_sqlite")
-    if any(node.extra.get(part, getattr(type(node), part)) != getattr(models.Func, part) for part in parts):
-        return None
-    return call_by_name(name, node.source_expressions, compiler)
+    return call_by_name(name, node.source_expressions, compiler) if formulas.plain_call(node) == name else None

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from string import Formatter
 from typing import Any, Final
 
 from django.core.exceptions import EmptyResultSet, FullResultSet
 from django.db import NotSupportedError, models
+from django.db.models import lookups
 from django.db.models.expressions import Col, CombinedExpression, ExpressionList, Ref
 
 from ...compiler import regrouped
 from ..translations import Sql
-from .types import declared_field
+from .types import declared_field, with_branches
 
 Writer = Callable[[Any, Any], Sql]
 """A function that returns the SQL of a node, given the node and a compiler."""
 
 NO_COLLATION: Final = "({0} COLLATE BINARY)"
 """A template that keeps the collation of a call's argument from applying to the expressions around the call."""
+
+OPERATORS: Final[dict[type, str]] = {
+    lookups.GreaterThan: ">",
+    lookups.GreaterThanOrEqual: ">=",
+    lookups.LessThan: "<",
+    lookups.LessThanOrEqual: "<=",
+}
+INEQUALITIES: Final[Any] = (*OPERATORS, lookups.Range)
+COMPARISONS: Final = (lookups.Exact, lookups.In, *INEQUALITIES)
 
 _SKIP_NULL: Any = (models.Avg, models.Count, models.Max, models.Min, models.Sum, models.StdDev, models.Variance)
 _MAX_REPEATED: Final = 400
@@ -57,13 +67,17 @@ def _places(template: str) -> tuple[int, ...]:
 
 def fill(template: str, *parts: Sql) -> Sql:
     """Put parts into a template with `{0}`, `{1}` and so on. A part may occur several times, or not at all."""
-    return template.format(*(sql for sql, _ in parts)), [
-        each for place in _places(template) for each in parts[place][1]
-    ]
+    params = [each for place in _places(template) for each in parts[place][1]]
+    return template.format(*(sql for sql, _ in parts)), params
+
+
+def joined(separator: str, parts: Sequence[Sql]) -> Sql:
+    return separator.join(sql for sql, _ in parts), [each for _, params in parts for each in params]
 
 
 def call(function: str, *parts: Sql) -> Sql:
-    return f"{function}({', '.join(sql for sql, _ in parts)})", [each for _, params in parts for each in params]
+    sql, params = joined(", ", parts)
+    return f"{function}({sql})", params
 
 
 def is_repeatable(nodes: list[Any], *parts: Sql) -> bool:
@@ -81,6 +95,12 @@ def by_django(node: Any, compiler: Any) -> Sql:
     """Return the SQL that Django writes for a node. The node's children are translated as usual."""
     node = regrouped(node)
     found: Sql = getattr(node, "as_sqlite", node.as_sql)(compiler, compiler.connection)
+    return found
+
+
+def by_branch(node: Any, compiler: Any, write: Writer) -> Sql:
+    """Return Django's SQL for a node such as Case, with ``write`` for each branch."""
+    found: Sql = with_branches(node, lambda each: Rewritten(each, write)).as_sql(compiler, compiler.connection)
     return found
 
 

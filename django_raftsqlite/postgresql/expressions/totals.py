@@ -18,8 +18,8 @@ from . import decimals
 from .decimals import exact, literal
 from .rewriting import either, is_short, may_repeat, remembered, unless, with_literals
 from .sql import NO_COLLATION, call, fill, over
-from .types import rule_for, type_of
-from .units import FRACTIONS, MAX_ROWS, RULES, Units, fraction_of, places_in, units_of, unwrapped
+from .types import rule_for, type_of, unwrapped
+from .units import FRACTIONS, MAX_ROWS, RULES, Units, fraction_of, places_in, units_of
 
 _DIGITS: Final = 12
 _GROUP: Final[int] = 10**_DIGITS

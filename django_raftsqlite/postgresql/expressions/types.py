@@ -263,6 +263,11 @@ WRAPPED: Final[dict[type, Callable[[Any], Any]]] = {
 """For each node that stands for another one, the function that returns the other one."""
 
 
+def unwrapped(node: Any) -> Any:
+    """Return the node within any ExpressionWrapper."""
+    return unwrapped(node.expression) if type(node) is models.ExpressionWrapper else node
+
+
 def passed_on(node: Any) -> list[Any]:
     """Return the expressions from which a node takes its value unchanged."""
     if isinstance(node, Query):

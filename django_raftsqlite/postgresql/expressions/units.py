@@ -20,7 +20,7 @@ from .decimals import column_bound, is_computed, literal
 from .float4 import is_real
 from .rewriting import either, is_deep, is_short, may_repeat, repeating
 from .sql import Rewritten, call, fill, ordinary
-from .types import number_of, rule_for, type_of
+from .types import number_of, rule_for, type_of, unwrapped
 
 LIMIT: Final[int] = 10**STORED_DIGITS - 1
 MAX_ROWS: Final = 10**10
@@ -94,11 +94,6 @@ class Units(NamedTuple):
 def aligned(*parts: Units) -> list[Units]:
     """Return decimals in one unit."""
     return [each.padded(max(part.places for part in parts)) for each in parts]
-
-
-def unwrapped(node: Any) -> Any:
-    """Return the node within any ExpressionWrapper."""
-    return unwrapped(node.expression) if type(node) is models.ExpressionWrapper else node
 
 
 def units_of(node: Any, compiler: Any) -> Units | None:
@@ -338,10 +333,8 @@ def _estimate(node: Any, compiler: Any) -> _Estimate | None:
         first, second = _estimate(node.lhs, compiler), _estimate(node.rhs, compiler)
         if first is None or second is None:
             return None
-        value, rare = (
-            fill(f"({{0}} {node.connector} {{1}})", first.value, second.value),
-            either(first.rare, second.rare),
-        )
+        value = fill(f"({{0}} {node.connector} {{1}})", first.value, second.value)
+        rare = either(first.rare, second.rare)
         if node.connector == "*":
             return _Estimate(value, fill("({0} * {1})", first.size, second.size), first.bound * second.bound, rare)
         return _Estimate(value, fill("({0} + {1})", first.size, second.size), first.bound + second.bound, rare)

@@ -14,7 +14,7 @@ from ..functions.decimals import STORED_DIGITS, checked, from_sqlite, rounded, t
 from ..translations import Sql, translates
 from . import types
 from .rewriting import may_rewrite
-from .sql import by_django
+from .sql import COMPARISONS, by_django
 
 
 def is_wide(field: Any) -> bool:
@@ -50,8 +50,7 @@ def as_written(field: Any, value: Any) -> Any:
     return value if shortened(field, expanded) == expanded else Decimal(float.__repr__(value))
 
 
-@translates(lookups.Exact, lookups.In, lookups.Range)
-@translates(lookups.GreaterThan, lookups.GreaterThanOrEqual, lookups.LessThan, lookups.LessThanOrEqual)
+@translates(*COMPARISONS)
 def _lookup(node: Any, compiler: Any) -> Sql | None:
     """Compare with a value as it would be stored, so that it finds its row wherever it does on PostgreSQL."""
     if type(node.lhs) is not Col or not is_wide(field := node.lhs.target):

@@ -28,6 +28,11 @@ class Period(NamedTuple):
     end: datetime
     shift: timedelta
 
+    @property
+    def modifier(self) -> str:
+        """The shift, for SQLite's date functions."""
+        return f"'{self.shift.total_seconds():.0f} seconds'"
+
 
 def _changes(clocks: tzinfo, start: datetime, end: datetime) -> Iterator[int]:
     """Yield the Unix times at which a zone's offset changes. Python has no list of them, so they are searched."""
@@ -109,7 +114,7 @@ def _eras(found: list[Period]) -> list[_Era]:
     """Return an era for each period, but only one for all of the last years that follow a yearly rule."""
     runs = (list(run) for _, run in groupby(found, lambda each: each.shift))
     found = [run[0]._replace(end=run[-1].end) for run in runs]
-    eras = [_Era(each.start, _modifier(each)) for each in found]
+    eras = [_Era(each.start, each.modifier) for each in found]
     for first in range(1, len(found) - 4):
         if rule := _yearly_rule(found[first - 1 :]):
             return [*eras[:first], _Era(found[first].start, rule)]
@@ -131,7 +136,7 @@ def _yearly_rule(found: list[Period]) -> str | None:
     surely = f"{day} BETWEEN '{begins[0] + week:%m-%d}' AND '{ends[0] - timedelta(days=1):%m-%d}'"
     perhaps = f"{day} BETWEEN '{begins[0]:%m-%d}' AND '{ends[0] + week:%m-%d}'"
     exactly = f"+{{0}} >= {begins[1]} AND +{{0}} < {ends[1]}"
-    return f"iif({surely} OR {perhaps} AND {exactly}, {_modifier(inner[0])}, {_modifier(outer[0])})"
+    return f"iif({surely} OR {perhaps} AND {exactly}, {inner[0].modifier}, {outer[0].modifier})"
 
 
 def _weekly_change(changes: list[datetime]) -> tuple[datetime, str] | None:
@@ -143,10 +148,6 @@ def _weekly_change(changes: list[datetime]) -> tuple[datetime, str] | None:
         return None
     weekday = changes[0].isoweekday() % 7
     return days[0], f"datetime(substr({{0}}, 1, 5) || '{days[0]:%m-%d %H:%M:%S}', 'weekday {weekday}')"
-
-
-def _modifier(period: Period) -> str:
-    return f"'{period.shift.total_seconds():.0f} seconds'"
 
 
 def _short(moment: datetime) -> str:

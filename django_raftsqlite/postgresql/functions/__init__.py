@@ -17,7 +17,9 @@ both from :mod:`django_raftsqlite.exceptions`. The application gets Django's exc
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from . import (
     arrays,
@@ -40,7 +42,7 @@ if TYPE_CHECKING:
 
 
 def register(registry: FunctionRegistry) -> None:
-    """Register the modules' FUNCTIONS, AGGREGATES and COLLATIONS on one connection."""
+    """Register the modules' FUNCTIONS, AGGREGATES and COLLATIONS, each of which is a sort key, on one connection."""
     for module in (arrays, casts, collation, decimals, json, numbers, search, text, times, trigrams, unaccent):
         for (name, count), function in module.FUNCTIONS.items():
             registry.create_function(name, count, function, deterministic=True)
@@ -49,5 +51,10 @@ def register(registry: FunctionRegistry) -> None:
     for name, aggregate in (decimals.AGGREGATES | numbers.AGGREGATES).items():
         registry.create_window_function(name, 1, aggregate)
     for module in (arrays, casts, collation, decimals, json):
-        for name, compare in module.COLLATIONS.items():
-            registry.create_collation(name, compare)
+        for name, key in module.COLLATIONS.items():
+            registry.create_collation(name, partial(_compare, key))
+
+
+def _compare(key: Callable[[str], Any], left: str, right: str) -> int:
+    one, other = key(left), key(right)
+    return int(one > other) - int(one < other)

@@ -302,11 +302,6 @@ def bits(text: str | None, operation: str) -> int | None:
     return reduce(function, values) if values else None
 
 
-def _collate(left: str, right: str) -> int:
-    one, other = order(left) or b"", order(right) or b""
-    return (one > other) - (one < other)
-
-
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_array", 2): canonical,
     ("pg1_array_from_text", 2): from_text,
@@ -320,4 +315,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_array_bits", 2): bits,
     ("pg1_to_json", 2): to_json,
 }
-COLLATIONS: Final = {"pg1_array": _collate}
+COLLATIONS: Final = {"pg1_array": order}

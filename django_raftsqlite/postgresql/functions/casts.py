@@ -96,11 +96,6 @@ def _address_key(text: str) -> tuple[int, bytes]:
         return 99, text.encode()
 
 
-def _compare_addresses(first: str, second: str) -> int:
-    left, right = _address_key(first), _address_key(second)
-    return (left > right) - (left < right)
-
-
 _PARSERS: Final[dict[str, Callable[..., Any]]] = {
     **{name: partial(_integer, bits) for bits, name in numbers.INTEGER_NAMES.items()},
     "numeric": _numeric,
@@ -176,4 +171,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_text", -1): write,
     ("pg1_varchar", 2): limited,
 }
-COLLATIONS: Final = {"pg1_inet": _compare_addresses}
+COLLATIONS: Final = {"pg1_inet": _address_key}

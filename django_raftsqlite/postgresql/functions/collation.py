@@ -182,11 +182,6 @@ CONTAINER_ORDERS: Final = {
 """The counterparts of the collations `pg1_json` and `pg1_array`, each with the function that returns its key."""
 
 
-def _compare(key: Callable[[str], Any], left: str, right: str) -> int:
-    one, other = key(left), key(right)
-    return int(one > other) - int(one < other)
-
-
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     (EN_US, 1): en_us,
     (f"{EN_US}_text", 1): text_of,
@@ -194,8 +189,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     (CASELESS, 1): caseless,
     **{(f"{name}_order", 1): order for name, order in CONTAINER_ORDERS.items()},
 }
-COLLATIONS: Final = {
-    ICU: partial(_compare, icu),
-    CASELESS: partial(_compare, caseless),
-    **{name: partial(_compare, order) for name, order in CONTAINER_ORDERS.items()},
-}
+COLLATIONS: Final = {ICU: icu, CASELESS: caseless, **CONTAINER_ORDERS}

@@ -267,10 +267,6 @@ def _total(scaled: int | None, places: int, rest: str | None) -> str | None:
     return as_text(_EXACT.add(Decimal(scaled).scaleb(-places, _EXACT), Decimal(rest or 0)))
 
 
-def _compare(first: str, second: str) -> int:
-    return int(_EXACT.compare(from_sqlite(first), from_sqlite(second)))
-
-
 # ---- aggregates, which also serve as window functions
 
 
@@ -351,4 +347,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_decimal_extreme", -1): _extreme,
     ("pg1_decimal_total", 3): _total,
 }
-COLLATIONS: Final = {"pg1_decimal": _compare}
+COLLATIONS: Final = {"pg1_decimal": from_sqlite}

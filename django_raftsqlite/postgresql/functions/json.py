@@ -222,11 +222,6 @@ def scalar(text: str | None, target: str) -> str | None:
     return format(Decimal(text).to_integral_value("ROUND_HALF_UP"), "f") if target == "integer" else text
 
 
-def _collate(left: str, right: str) -> int:
-    one, other = order(left) or b"", order(right) or b""
-    return (one > other) - (one < other)
-
-
 FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_json", 1): canonical,
     ("pg1_json_value", 1): by_value,
@@ -237,4 +232,4 @@ FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     ("pg1_json_order", 1): order,
     ("pg1_json_scalar", 2): scalar,
 }
-COLLATIONS: Final = {"pg1_json": _collate}
+COLLATIONS: Final = {"pg1_json": order}

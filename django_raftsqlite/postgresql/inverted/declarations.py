@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing
 from functools import lru_cache
 from itertools import zip_longest
 from typing import Any, Final
@@ -17,8 +16,7 @@ from django.db.models.indexes import IndexExpression
 from django.db.models.sql import Query
 
 from ...common.interruptions import raise_if_interruption
-from ...common.unhooked import UnhookedConnection
-from ...sqlite.determinism.functions import register
+from ...sqlite.determinism.capabilities import scratch_connection
 from ...sqlite.text import located_tokens
 from .. import functions
 from ..containers import field_of, is_container
@@ -106,8 +104,7 @@ def _kind(node: Any, opclass: str) -> str | None:
 def _is_immutable(term: Term) -> bool:
     """Return whether SQLite could index a term without the project's functions, whose meaning may change."""
     columns = ", ".join(f'"{place}"' for place in range(len(term.columns)))
-    with closing(UnhookedConnection(":memory:")) as connection:
-        register(connection, [functions.register])
+    with scratch_connection([functions.register]) as connection:
         connection.config(apsw.SQLITE_DBCONFIG_DQS_DDL, 0)  # or a column in raw SQL would pass for a text
         try:
             connection.execute(f"CREATE TABLE t({columns}); CREATE INDEX i ON t(({term.template}))")

@@ -69,41 +69,36 @@ class Plan(NamedTuple):
 _SCAN: Final = Plan([], 0, inf, inf, [])
 
 
-class Planner:
-    """The planner of a search in a query whose rows must also meet the ``required`` conditions.
+def _plan(compiler: Any, reader: SQLiteConnection, required: list[Any], index: Index, search: Search) -> Plan | None:
+    """Return a search's plan, or None if the query, whose rows must meet the ``required`` conditions, needs none.
 
     SQLite takes any list of candidates for short, and would prefer it to a much better index.
     """
-
-    def __init__(self, compiler: Any, reader: SQLiteConnection, required: list[Any]) -> None:
-        self._compiler, self._others = compiler, Probe(compiler, reader, required)
-        self._look_up = looking_up(reader)
-
-    def plan(self, index: Index, search: Search) -> Plan | None:
-        """Return the plan, or None if the query is faster without the index."""
-        cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
-        leads = self._compiler.may_take(Shortcut.NARROWING)  # or else the candidates only spare some tests
-        if index.serving is None or not (leads or cost > 1) or self._others.finds_at_most(FEW_ROWS // cost):
-            return None
-        most = self._most_candidates(index.serving.rows, cost, leads=leads)
-        pending, ranges = index.pending(self._look_up, most + 1), list(set(_ranges(search.need)))
-        # Counting a common key takes time, and is needless beside a rare one.
-        for entries in (_FEW_ENTRIES * cost, _FEW_ENTRIES + most // 20):
-            ((sizes,),) = self._look_up(_SIZES, entries, index.serving.number, json.dumps(ranges))
-            plan = _chosen(search.need, dict(zip(ranges, json.loads(sizes), strict=True)), _FETCH + cost)
-            if (rows := plan.rows + pending) <= most:
-                return None if rows > FEW_ROWS and self._others.finds_at_most(int(rows) // cost) else plan
+    others, look_up = Probe(compiler, reader, required), looking_up(reader)
+    cost = _SLOW if search.slow or "pg1_" in index.definition.term.template else 1
+    leads = compiler.may_take(Shortcut.NARROWING)  # or else the candidates only spare some tests
+    if index.serving is None or not (leads or cost > 1) or others.finds_at_most(FEW_ROWS // cost):
         return None
+    most = _most_candidates(compiler.query, index.serving.rows, cost, leads=leads)
+    pending, ranges = index.pending(look_up, most + 1), list(set(_ranges(search.need)))
+    # Counting a common key takes time, and is needless beside a rare one.
+    for entries in (_FEW_ENTRIES * cost, _FEW_ENTRIES + most // 20):
+        ((sizes,),) = look_up(_SIZES, entries, index.serving.number, json.dumps(ranges))
+        plan = _chosen(search.need, dict(zip(ranges, json.loads(sizes), strict=True)), _FETCH + cost)
+        if (rows := plan.rows + pending) <= most:
+            return None if rows > FEW_ROWS and others.finds_at_most(int(rows) // cost) else plan
+    return None
 
-    def _most_candidates(self, rows: int, cost: int, *, leads: bool) -> int:
-        """Return the number above which a scan is faster. A scan in the query's order ends with the slice."""
-        query, most = self._compiler.query, rows * cost if cost > 1 and leads else int(SHARE * rows)
-        if not leads or query.high_mark is None or query.group_by is not None or query.model is None:
-            return most
-        order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
-        if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
-            return most
-        return min(most, FEW_ROWS + 2 * isqrt(cost * query.high_mark * rows))
+
+def _most_candidates(query: Any, rows: int, cost: int, *, leads: bool) -> int:
+    """Return the number above which a scan is faster. A scan in the query's order ends with the slice."""
+    most = rows * cost if cost > 1 and leads else int(SHARE * rows)
+    if not leads or query.high_mark is None or query.group_by is not None or query.model is None:
+        return most
+    order = query.order_by or (query.default_ordering and query.get_meta().ordering) or ["pk"]
+    if str(order[0]).lstrip("-") not in {"pk", *(key[0] for key in indexes_of(query.model).keys)}:
+        return most
+    return min(most, FEW_ROWS + 2 * isqrt(cost * query.high_mark * rows))
 
 
 def _ranges(need: Need | Range) -> Iterator[Range]:
@@ -208,7 +203,7 @@ class _IndexedLookup:
         # The process that wrote last may have ended, or may have written without the ORM's connection.
         if index.building or not index.serving or index.pending(look_up, FEW_PENDING) == FEW_PENDING:
             maintenance.wake(Gateway.behind(compiler.connection), compiler.connection.settings_dict)
-        if (plan := Planner(compiler, reader, self._required).plan(index, search)) is None:
+        if (plan := _plan(compiler, reader, self._required, index, search)) is None:
             return None
         sql, params = _select(index.definition, plan)
         pk = f"{compiler.connection.ops.quote_name(source.table_alias)}.{_name(index.definition.pk)}"

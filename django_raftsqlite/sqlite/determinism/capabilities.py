@@ -126,7 +126,7 @@ _LOCAL_TIME: Final = frozenset({"localtime", "utc"})
 @cache
 def mathematics() -> str:
     """Return the C library's math functions, each with a digest of its test results: `"acos:3f0a acosh:..."`."""
-    with _connection() as connection:
+    with scratch_connection() as connection:
         return " ".join(f"{name}:{_answers(connection, name, hard)}" for name, hard in _hard())
 
 
@@ -148,7 +148,7 @@ def _answers(connection: apsw.Connection, name: str, arguments: list[int]) -> st
 @cache
 def build() -> str:
     """Return SQLite's build options and behavior that may affect results or plans, sorted and space-separated."""
-    with _connection() as connection:
+    with scratch_connection() as connection:
         options = (option for (option,) in connection.execute("PRAGMA compile_options"))
         words = {option for option in options if _affects_results(option.partition("=")[0])}
         # A program that embeds SQLite can disable covering index scans for the whole process. Only a query plan
@@ -186,7 +186,7 @@ def settings(registrars: Iterable[Registrar]) -> str:
 
     The settings are the build's defaults, unless a registrar (a callable that sets up each connection) runs a PRAGMA.
     """
-    with _connection(registrars) as connection:
+    with scratch_connection(registrars) as connection:
         words = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
         words += [f"{name}={connection.pragma(name)}" for name in _PRAGMAS]
         like = _only(connection, "SELECT 'a' NOT LIKE 'A'")
@@ -201,7 +201,7 @@ def limits(registrars: Iterable[Registrar]) -> str:
     """
     prefix = "SQLITE_LIMIT_"
     names = {name.removeprefix(prefix) for name in dir(apsw) if name.startswith(prefix)} - _NO_LIMITS_OF_STATEMENTS
-    with _connection(registrars) as connection:
+    with scratch_connection(registrars) as connection:
         return " ".join(f"{name}={connection.limit(getattr(apsw, prefix + name))}" for name in sorted(names))
 
 
@@ -220,7 +220,7 @@ def local_time() -> str:
     The name of the time zone would not do: two names may denote one zone, and without zone data every name means UTC.
     """
     weeks = "WITH RECURSIVE n(t) AS (SELECT 0 UNION ALL SELECT t + 604800 FROM n WHERE t < 2145916800)"
-    with _connection() as connection:
+    with scratch_connection() as connection:
         offsets = _only(
             connection, f"{weeks} SELECT group_concat(strftime('%s', t, 'unixepoch', 'localtime') - t) FROM n"
         )
@@ -301,7 +301,8 @@ def _calls(sql: str) -> frozenset[str]:
 
 
 @contextmanager
-def _connection(registrars: Iterable[Registrar] = ()) -> Iterator[apsw.Connection]:
+def scratch_connection(registrars: Iterable[Registrar] = ()) -> Iterator[apsw.Connection]:
+    """Open an empty database in memory, with the backend's functions and those of ``registrars``."""
     with forking.opening, closing(UnhookedConnection(":memory:")) as connection:
         register(connection, registrars)
         yield connection
