@@ -145,10 +145,10 @@ def of_migrations(connection: Any, configuration: Configuration, *, readable: bo
             )
 
 
-def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMessage]:
+def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> Iterator[checks.CheckMessage]:
     """Warn if a site searches without a stemmer, or stores vectors with another one than PostgreSQL 15 has."""
     if settings_dict.get("OPTIONS", {}).get("compatibility") != "postgresql":
-        return []
+        return
     from ..postgresql.expressions.search import search_type  # noqa: PLC0415 - other aliases need none of it
     from ..postgresql.expressions.types import column_field  # noqa: PLC0415
 
@@ -156,25 +156,20 @@ def of_stemmer(alias: str, settings_dict: dict[str, Any]) -> list[checks.CheckMe
     fields = [each for model in models for each in model._meta.local_fields if not each.is_relation]
     vectors = [str(field) for field in fields if search_type(column_field(field)) == "tsvector"]
     if stemmer_version() == NO_STEMMER and (use := ", ".join(vectors) or next(_searches(), None)):
-        return [
-            checks.Warning(
-                f"No stemmer is installed, so full-text search raises an error, as for {use}.",
-                hint='Run pip install "snowballstemmer>=2.2,<3" on all machines. Only the configuration "simple" '
-                "works without it.",
-                id="raftsqlite.W066",
-            )
-        ]
-    if not vectors or stemmer_version().startswith("2.2."):
-        return []
-    return [
-        checks.Warning(
+        yield checks.Warning(
+            f"No stemmer is installed, so full-text search raises an error, as for {use}.",
+            hint='Run pip install "snowballstemmer>=2.2,<3" on all machines. Only the configuration "simple" '
+            "works without it.",
+            id="raftsqlite.W066",
+        )
+    elif vectors and not stemmer_version().startswith("2.2."):
+        yield checks.Warning(
             f"snowballstemmer {stemmer_version()} stems some words differently than PostgreSQL 15, so a search "
             f"misses them in vectors that were made earlier: {', '.join(vectors)}.",
             hint='Run pip install "snowballstemmer>=2.2,<3". To keep this version, compute all vectors again, and '
             "silence this check.",
             id="raftsqlite.W057",
         )
-    ]
 
 
 def _searches() -> Iterator[str]:

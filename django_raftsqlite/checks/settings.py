@@ -152,19 +152,16 @@ def _members(alias: str, node: NodeConfig) -> Messages:
         return
     advised = known.voters | {node.address}  # a newcomer is not a voter yet
     if advised != set(node.peers):
+        peers, voters = (", ".join(sorted(each)) or "nobody" for each in (node.peers, known.voters))
         risk = "could start an empty cluster" if len(node.peers) == 1 else "may not find its cluster"
         yield checks.Warning(
-            f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {_listed(node.peers)}, but the voters of the cluster '
-            f"are {_listed(known.voters)}. The cluster keeps track of its members; this setting is only used to "
+            f'DATABASES["{alias}"]["OPTIONS"]["peers"] names {peers}, but the voters of the cluster '
+            f"are {voters}. The cluster keeps track of its members; this setting is only used to "
             "start a new cluster.",
             hint=f'Write "peers": {json.dumps(sorted(advised))}. Otherwise, after a disk replacement, this node '
             f"{risk}. To change the voters, use manage.py raft add and manage.py raft remove.",
             id="raftsqlite.W005",
         )
-
-
-def _listed(addresses: Iterable[str]) -> str:
-    return ", ".join(sorted(addresses)) or "nobody"
 
 
 def _files(alias: str, node: NodeConfig) -> Messages:

@@ -211,4 +211,4 @@ def test_a_check_warns_of_a_stemmer_that_is_not_postgresqls(databases, monkeypat
     monkeypatch.setattr(contrib, "stemmer_version", lambda: version)
     found = contrib.of_stemmer("default", databases.here.settings_dict)
     assert [(each.id, "Generated.vector" in each.msg) for each in found] == [(f"raftsqlite.{id}", True) for id in ids]
-    assert contrib.of_stemmer("default", {"OPTIONS": {}}) == []
+    assert list(contrib.of_stemmer("default", {"OPTIONS": {}})) == []

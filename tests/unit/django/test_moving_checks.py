@@ -171,4 +171,4 @@ def test_a_missing_stemmer_is_named_if_the_site_searches(write, monkeypatch, cod
     found = [(each.id, "shop/views.py:1" in each.msg) for each in contrib.of_stemmer("default", settings)]
     assert found == [("raftsqlite.W066", True)] * is_named
     monkeypatch.setattr(contrib, "stemmer_version", lambda: "2.2.0")
-    assert contrib.of_stemmer("default", settings) == []
+    assert list(contrib.of_stemmer("default", settings)) == []
