@@ -16,7 +16,7 @@ from django.db.backends import utils
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.sqlite3.base import FORMAT_QMARK_REGEX
 from django.db.backends.sqlite3.base import DatabaseWrapper as SQLiteDatabaseWrapper
-from django.db.utils import DatabaseError
+from django.db.utils import DatabaseError, ProgrammingError
 from django.utils import timezone
 from django.utils.asyncio import async_unsafe
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
@@ -172,6 +172,8 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
             slow_statement=configuration.slow_statement,
         )
         connection.read_committed = configuration.read_committed
+        if self.compatibility == "postgresql":
+            connection.begin_always()
         if configuration.transaction_mode not in {"IMMEDIATE", "EXCLUSIVE"}:
             connection.relax_immediate()
         # A write that passed a TestCase's transaction would outlast the test's rollback.
@@ -229,6 +231,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
         driver = self.connection
         ends_block = autocommit and self._has_begun and not (self.autocommit or self.in_atomic_block)
+        is_manual = self.compatibility == "postgresql" and not (ends_block or self.autocommit or self.in_atomic_block)
+        if autocommit and is_manual and driver is not None and driver.transaction and driver.transaction.has_written:
+            raise ProgrammingError("A transaction is open: call commit() or rollback() before set_autocommit(True).")
         if not (autocommit or self.in_atomic_block):
             self._has_begun = force_begin_transaction_with_broken_autocommit
         try:
@@ -241,6 +246,9 @@ class DatabaseWrapper(SQLiteDatabaseWrapper):
                 self.rollback()
                 super().set_autocommit(autocommit)
             raise
+
+    def _savepoint_allowed(self) -> bool:
+        return self.in_atomic_block or not (self.compatibility == "sqlite" or self.get_autocommit())
 
     def _uncommitted_changes(self) -> int:
         """Return the number of rows that the open ``atomic()`` block has written."""

@@ -208,6 +208,10 @@ class Connection:
         """
         self._executor.relaxes_immediate = True
 
+    def begin_always(self) -> None:
+        """Outside autocommit mode, let a savepoint or a change of the schema begin a transaction, as psycopg does."""
+        self._executor.begins_always = True
+
     @property
     def lost(self) -> bool:
         """Whether the open transaction was already rolled back because of a failure.

@@ -31,7 +31,7 @@ from ..sqlite.determinism.capabilities import c_functions_of_statement
 from ..sqlite.entry import Base, Counts, Fence, Parameters, Result, Statement
 from ..sqlite.errors import StatementError
 from ..sqlite.sql import pragmas
-from ..sqlite.sql.classify import Classified, Kind, classify, may_count, names_private
+from ..sqlite.sql.classify import Classified, Kind, classify, classify_read, may_count, names_private
 from ..sqlite.sql.direct_writes import Schema
 from ..sqlite.tables import read_base, read_protocol
 from ..sqlite.text import DEFINING, DML, has_keyword, masked, statements, traits
@@ -61,7 +61,8 @@ class Executor:
     Each statement may run on a different SQLite connection. The executor therefore keeps all state that affects a
     statement's meaning: pragmas such as ``foreign_keys``, open savepoints and the transaction. ``functions`` tracks
     which SQLite connections have a given function, collation or module. ``begin_word`` follows the BEGIN of a
-    transaction that begins implicitly, and is None in autocommit mode.
+    transaction that begins implicitly, and is None in autocommit mode. That happens before DML, or if it
+    ``begins_always``, before savepoints and changes of the schema too.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class Executor:
         committed: Callable[[], None] | None = None,
         patient: bool = True,
     ) -> None:
-        self.read_committed = self.relaxes_immediate = False
+        self.read_committed = self.relaxes_immediate = self.begins_always = False
         self._patient = patient
         self._protocol = 0
         self._seen: Base | None = None  # what a transaction's session saw that this node's file may still lack
@@ -298,8 +299,7 @@ class Executor:
         """Run a read committed SELECT: on an ordinary reader, unless it needs the write set or takes locks."""
         reader = self._readers.current()
         if not (transaction.is_writing or classified.for_update):
-            if transaction.reader is not None:  # it has written to a temporary table
-                return self._read_snapshot(transaction, sql, parameters, classified)
+            transaction.close_snapshot()  # which it has after a write to a temporary table
             return self._read_alone(reader, sql, parameters, classified)
         is_plain = classified.keyword == "SELECT" and not (
             classified.for_update or transaction.policy.reads_take_lock
@@ -379,7 +379,8 @@ class Executor:
         for observer in self.write_observers:
             observer(sql)
         refuse_if_members_differ(self._node, c_functions_of_statement(sql, parameters), self.timeout)
-        if self.transaction is None and self.begin_word is not None and classified.dml:
+        begins = classified.dml or (self.begins_always and not classified.solo)
+        if self.transaction is None and self.begin_word is not None and begins:
             self._begin(self.begin_word or self._transaction_mode)
         if self.transaction is None:
             return self._submit(sql, parameters, classified)
@@ -690,7 +691,7 @@ class Executor:
         name = classified.savepoint or ""
         if classified.kind is Kind.SAVEPOINT:
             if self.transaction is None:
-                self._begin(implicit=True)
+                self._begin(implicit=self.begin_word is None or not self.begins_always)
             action = self._opened.savepoint
         elif self.transaction is None:
             self._end_deferral()
@@ -854,7 +855,7 @@ class Executor:
             raise ProgrammingError("You can only execute one statement at a time.")
         text = traits(sql)
         if text.verb in {"SELECT", "VALUES", "EXPLAIN"}:
-            return Classified(Kind.READ, text.verb, counting=may_count(sql))
+            return classify_read(sql, text.verb)
         return Classified(Kind.WRITE, text.verb, dml=text.dml, insert=text.insert, counting=may_count(sql))
 
 

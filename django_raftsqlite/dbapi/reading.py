@@ -7,8 +7,9 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -17,6 +18,7 @@ import apsw
 
 from ..common.clock import monotonic
 from ..common.interruptions import interruptible, raise_if_interruption, try_acquire
+from ..common.unhooked import UnhookedConnection
 from ..exceptions import OperationalError
 from ..sqlite import forking
 from ..sqlite.determinism import clock
@@ -100,6 +102,25 @@ class Reader:
         self.cache.end()
         if not self.open:
             self.connection.snapshot = None
+
+    def commit_revocably(self) -> Callable[[], None]:
+        """Commit the writes to temporary tables. Return a function that brings their former content back."""
+        written = self.connection.serialize("temp")
+        self.connection.execute("ROLLBACK")
+        former = self.connection.serialize("temp")
+        self._replace_temporary(written)
+        return partial(self._replace_temporary, former)
+
+    def _replace_temporary(self, content: bytes | None) -> None:
+        with forking.opening:
+            source = UnhookedConnection(":memory:")
+        try:
+            with closing(source):
+                source.deserialize("main", content or b"")
+                with self.connection.backup("temp", source, "main") as backup:
+                    backup.step()
+        except apsw.Error as error:
+            raise from_reader(error) from error
 
     def detach(self) -> apsw.Connection:
         """Undo this object's setup of the SQLite connection, and return the connection for release to the pool."""

@@ -210,7 +210,7 @@ class SerializableTransaction(Transaction):
         self.lease.session = session
         self.activity.note_first_write(reason)
         self._script_base = self.seen = session.base
-        self._close_snapshot()
+        self.close_snapshot()
         if self.defer_foreign_keys:
             self.execute("PRAGMA defer_foreign_keys = 1", None, writes=True, undone=False)
 

@@ -72,6 +72,7 @@ class Transaction(ABC):
         self._mutex = readers.lock  # which keeps the watcher's thread from releasing the write lock
         self._implicit = implicit
         self._fences = fences
+        self._restore_temporary: Callable[[], object] | None = None
         self._savepoints: list[Savepoint] = []
         self._local_reads = LocalReads(node.readers)
         self.deadline = deadline
@@ -139,8 +140,9 @@ class Transaction(ABC):
 
     def hand_over(self, successor: Transaction) -> Transaction:
         """Let a transaction of another class take the place of this one, which has not begun to write. Return it."""
-        self._close_snapshot()
+        self.close_snapshot()
         successor._implicit, successor._fences, successor.at_end = self._implicit, self._fences, self.at_end
+        successor._restore_temporary = self._restore_temporary
         successor.reads, successor.defer_foreign_keys = self.reads, self.defer_foreign_keys
         for savepoint in self._savepoints:
             successor.savepoint(savepoint.name)
@@ -164,7 +166,7 @@ class Transaction(ABC):
 
     def give_up(self, _why: str, /) -> None:
         """Release the transaction's snapshot, which is too old and prevents a reset of the WAL."""
-        self._close_snapshot(undo=True)
+        self.close_snapshot(undo=True)
 
     def record(self, _sql: str, _parameters: Parameters, _counts: Counts | None, /) -> Read | None:
         """Note a read from the snapshot. Return the item in which to record its result, if that is checked later."""
@@ -173,10 +175,15 @@ class Transaction(ABC):
     def record_unrepeatable(self, _sql: str, _why: str, /) -> None:  # noqa: B027
         """Note a read from the snapshot that the host could not repeat."""
 
-    def _close_snapshot(self, *, undo: bool = False) -> None:
-        reader, self.reader = self.reader, None
-        if reader is None:
+    def close_snapshot(self, *, undo: bool = False) -> None:
+        """End the read snapshot, if there is one. Its writes to temporary tables can still be rolled back."""
+        if (reader := self.reader) is None:
             return
+        has_written = reader.connection.txn_state() == apsw.SQLITE_TXN_WRITE
+        if has_written and not (undo or self.over or self._restore_temporary):
+            self._readers.drain()
+            self._restore_temporary = reader.commit_revocably()
+        self.reader = None
         self._readers.holds(None)
         # SQLite may already have ended the transaction. COMMIT, unlike ROLLBACK, lets half-read SELECTs continue.
         if reader.connection.in_transaction:
@@ -331,6 +338,7 @@ class Transaction(ABC):
             self._note_conflict(error)
             self._end()
             raise
+        self._restore_temporary = None
         self._end()
 
     @abstractmethod
@@ -370,6 +378,10 @@ class Transaction(ABC):
         self.over = True
         try:
             self._leave(undo=undo)
+            restore, self._restore_temporary = self._restore_temporary, None
+            if restore is not None:
+                self._readers.drain()
+                restore()
         finally:
             while self.at_end:
                 self.at_end.pop()()
@@ -382,4 +394,4 @@ class Transaction(ABC):
             if self.session is not None:
                 self.session.rollback()
         finally:
-            self._close_snapshot(undo=undo)
+            self.close_snapshot(undo=undo)

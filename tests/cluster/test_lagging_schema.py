@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite import dbapi
+from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from tests.support.nodes import cluster, read, write
 
 pytestmark = pytest.mark.quick
@@ -68,3 +69,11 @@ def test_without_a_leader_the_error_still_names_the_table(tmp_path):
             pytest.raises(dbapi.OperationalError, match="no such table: nowhere"),
         ):
             connection.execute("INSERT INTO nowhere VALUES (1)")
+
+
+def test_a_locking_read_of_a_new_table_locks_whatever_its_text(trio, follower):
+    write(trio.nodes[trio.leader()], "CREATE TABLE u AS SELECT 1 AS b")
+    follower.read_committed = True
+    follower.execute("BEGIN")
+    assert follower.execute(f"SELECT b, ';' FROM u {FOR_UPDATE}").fetchall() == [(1, ";")]
+    assert follower.transaction.is_writing

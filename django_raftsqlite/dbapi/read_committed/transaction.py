@@ -111,7 +111,7 @@ class ReadCommittedTransaction(Transaction):
 
     def write(self, pragmas: Mapping[str, int], *, reason: str) -> None:
         if self._writing is None:
-            self._close_snapshot()
+            self.close_snapshot()
             self.lease.pragmas = {**pragmas, "defer_foreign_keys": 1} if self.defer_foreign_keys else dict(pragmas)
             self.lease.reason = reason
             self.activity.note_first_write(reason)

@@ -148,6 +148,11 @@ def _classify(connection: apsw.Connection, sql: str) -> Classified:
 def _read(connection: apsw.Connection, sql: str, verb: str) -> Classified:
     if ";" in sql:
         _prepare(connection, sql)
+    return classify_read(sql, verb)
+
+
+def classify_read(sql: str, verb: str) -> Classified:
+    """Classify a single query by its text."""
     found = markers(sql).values()
     return Classified(
         Kind.READ,

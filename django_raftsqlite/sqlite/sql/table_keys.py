@@ -217,7 +217,9 @@ def _unique(name: str, parts: list[Any], definition: str | None) -> Unique:
     if definition is not None:
         written, condition = index_terms(definition)
         expressions = [
-            f"CASE WHEN {condition}\nTHEN {text if column is None else quoted(column)}\nEND"
+            quoted(column)
+            if column is not None and condition == "1"
+            else f"CASE WHEN {condition}\nTHEN {text if column is None else quoted(column)}\nEND"
             for (column, _), text in zip(parts, written, strict=True)
         ]
     return Unique(name, expressions, [collation for _, collation in parts])

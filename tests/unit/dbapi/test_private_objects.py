@@ -73,3 +73,22 @@ def test_nor_does_it_enter_the_log_if_sql_loaded_it(connection: dbapi.Connection
     with pytest.raises(NotSupportedError, match="module spellfix1"):
         connection.execute("CREATE VIRTUAL TABLE words USING spellfix1")
     assert not node.submitted
+
+
+@pytest.mark.parametrize("read_committed", [False, True])
+@pytest.mark.parametrize(("end", "kept"), [("ROLLBACK", [(1,)]), ("COMMIT", [(1,), (2,), (3,)])])
+def test_temporary_rows_end_like_the_replicated_ones_of_their_transaction(site, read_committed, end, kept):
+    db = site.connect()
+    db.read_committed = read_committed
+    db.executescript("""CREATE TEMP TABLE mine (a); INSERT INTO mine VALUES (1);
+        BEGIN; INSERT INTO mine VALUES (2); SELECT * FROM mine; INSERT INTO mine VALUES (3)""")
+    db.execute("INSERT INTO unrelated VALUES (7)")
+    db.execute(end)
+    assert db.execute("SELECT * FROM mine").fetchall() == kept
+
+
+def test_a_temporary_table_neither_hides_newer_rows_nor_outlives_its_rollback(site):
+    db = site.begin("CREATE TEMP TABLE mine AS SELECT 1 AS a")
+    assert db.execute("SELECT count(*) FROM mine, unrelated").fetchall() == [(1,)]
+    db.rollback()
+    assert db.execute("SELECT * FROM sqlite_temp_master").fetchall() == []

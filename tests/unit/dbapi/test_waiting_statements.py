@@ -198,3 +198,14 @@ def test_a_statement_that_waits_for_nothing_runs_once(site, monkeypatch, sql):
     monkeypatch.setattr(LockingStatement, "run", lambda *arguments: runs.append(run(*arguments)))
     connection.execute(sql, (1,)).fetchall()
     assert len(runs) == 1
+
+
+def test_a_reference_waits_for_the_change_of_a_key_that_an_index_makes_unique(site):
+    site.plain.executescript("""CREATE TABLE coded (code); CREATE UNIQUE INDEX by_code ON coded (code);
+        CREATE TABLE referring (code REFERENCES coded (code) DEFERRABLE INITIALLY DEFERRED);
+        INSERT INTO coded VALUES ('a')""")
+    holder = site.begin("UPDATE coded SET code = 'b'")
+    committing = site.start(site.begin("INSERT INTO referring VALUES ('a')").commit)
+    holder.commit()
+    with pytest.raises(IntegrityError):
+        committing.result()

@@ -1,0 +1,45 @@
+"""With autocommit off, the PostgreSQL setup keeps nothing until commit(), as PostgreSQL does."""
+
+import pytest
+from django.db import ProgrammingError, connection, transaction
+from ledger.models import Account
+
+
+@pytest.fixture(autouse=True)
+def _manual(database):
+    transaction.set_autocommit(False)
+
+
+def names():
+    connection.close()
+    return list(Account.objects.values_list("name", flat=True))
+
+
+@pytest.mark.parametrize(("end", "kept"), [(transaction.rollback, []), (transaction.commit, ["a"])])
+def test_an_atomic_block_is_only_a_savepoint(end, kept):
+    Account.objects.get_or_create(name="a")
+    end()
+    assert names() == kept
+
+
+def test_a_savepoint_can_be_rolled_back():
+    Account.objects.create(name="a")
+    savepoint = transaction.savepoint()
+    Account.objects.create(name="b")
+    transaction.savepoint_rollback(savepoint)
+    transaction.commit()
+    assert names() == ["a"]
+
+
+def test_switching_autocommit_on_commits_no_unfinished_work():
+    Account.objects.create(name="debit")
+    with pytest.raises(ProgrammingError, match=r"commit.*rollback"):
+        transaction.set_autocommit(True)
+    assert names() == []
+
+
+def test_a_change_of_the_schema_is_rolled_back_too():
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE extra (a int)")
+    transaction.rollback()
+    assert "extra" not in connection.introspection.table_names()
