@@ -13,6 +13,7 @@ from ...common.clock import monotonic
 from ...node.api import WriteSession
 from ...node.messages.locks import Action, Ids
 from ...sqlite.dry_run.commands import Command, RecordRows
+from ...sqlite.dry_run.touched_rows import LARGE_ROWS
 from ...sqlite.dry_run.views import CommittedState
 from ...sqlite.entry import AccessSet, Found, NewIds, Result, RowLock, Statement, result_digest
 from ...sqlite.errors import StatementError
@@ -87,6 +88,8 @@ class LockingStatement:
         self.runs += 1
         if self._start is not None and self._selection is None:
             self._select(self._start)
+            if self._selection is None and len(self._start.keys) > LARGE_ROWS:
+                self._changes_scope(self._start, None)  # at once, since a run that finds new rows would be wasted
         began = monotonic()
         try:
             self.outcome = execute(self.statement) if self._selection is None else self._selection.run(execute)
@@ -174,8 +177,9 @@ class LockingStatement:
         return False
 
     def wait_for(self, locks: Sequence[RowLock], applied: int, on_wait: Callable[[], object] | None = None) -> int:
-        """Take some locks of the last run, and return their floor."""
+        """Take some locks of the last run, and return their floor. A large run is too costly to repeat after each."""
         self._free_unmatched(locks)
+        applied = applied if len(locks) <= LARGE_ROWS else 0
         return self._locks.acquire(locks, self._action, (), on_wait, applied).floor
 
     def lock_with_ids(self, used: NewIds, applied: int, on_wait: Callable[[], object]) -> bool:

@@ -8,7 +8,7 @@ from django_raftsqlite.dbapi.locking.statements import LockingStatement
 from django_raftsqlite.exceptions import IntegrityError
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 
-from .shop import FIRST, SECOND
+from .shop import FIRST, MANY, SECOND
 
 ARRIVES = "INSERT INTO item (name) VALUES ('late')"
 LOCKS_THE_NEW_ROW = "UPDATE item SET n = n WHERE name = 'late'"
@@ -209,3 +209,16 @@ def test_a_reference_waits_for_the_change_of_a_key_that_an_index_makes_unique(si
     holder.commit()
     with pytest.raises(IntegrityError):
         committing.result()
+
+
+def test_a_large_write_does_not_run_again_after_each_of_its_waits(site, monkeypatch):
+    site.rows(MANY)
+    holders = [site.begin(f"UPDATE item SET n = -1 WHERE id = {row}") for row in (1, 500, 1000, 1500)]
+    writer, runs, run = site.begin(), [], LockingStatement.run
+    monkeypatch.setattr(LockingStatement, "run", lambda *arguments: runs.append(run(*arguments)))
+    running = site.start(writer.execute, "UPDATE item SET n = n + 1")
+    for holder in holders:
+        site.await_end_or_wait(running)
+        holder.commit()
+    assert running.result().rowcount == 1503
+    assert len(runs) == 2
