@@ -416,6 +416,8 @@ class HostedNode(Calls):
         return self._applier.accepts_entries() and not self._driver.yielding
 
     def compare(self, here: Hello, there: Hello) -> Iterable[Mismatch]:
+        if reference := there.facts.get(REFERENCE):
+            self._applier.confirmation.announced = reference
         return self._agreement.compare(here, there)
 
     def progress(self) -> MemberReport:
@@ -498,7 +500,7 @@ class HostedNode(Calls):
     def _facts(self) -> Facts:
         lasting = handshake_facts(self.config.registrars) | cluster_name_fact(self.config.group)
         uses = {"uses": lambda: " ".join(sorted(self._agreement.uses()))}
-        return Facts(lasting, uses | {REFERENCE: lambda: self._applier.committed_state.reference.build})
+        return Facts(lasting, uses | {REFERENCE: self._applier.confirmation.announce})
 
     def on_installed(self, resync: bool) -> None:
         if resync:

@@ -149,6 +149,21 @@ def test_one_copy_is_enough_however_many_writes_arrive_while_it_is_made(monkeypa
         assert rows(cluster, cluster.third) == (28, 0)
 
 
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_new_disk_gets_the_results_of_the_writes_from_before_the_first_reference(has_moved):
+    with scripted(differing=1, upgrade=True) as cluster:
+        assert write(cluster, cluster.first) == 1
+        for machine in cluster.machines:
+            machine.restart_upgraded()
+            cluster.let_pass(2.0)
+        for machine in cluster.machines if has_moved else ():
+            move(cluster, machine)
+        cluster.versions.forks = True
+        cluster.third.wipe()
+        move(cluster, cluster.third)
+        assert rows(cluster, cluster.third) == (1, 0)
+
+
 def test_a_minority_with_another_version_waits_for_the_reference():
     with scripted(differing=1) as cluster:
         move(cluster, cluster.second)

@@ -89,7 +89,7 @@ class Versions:
                 if self.forks or state.applied_index in confirmation.known:
                     return machine.sqlite
                 if not confirmation.decides and confirmation.is_ready(state.applied_index):
-                    return machine.sqlite if state.reference.build else OLD
+                    return machine.sqlite if confirmation.reference else OLD
         return state.reference.build
 
     def _check_unconfirmed(self, machine: Machine, reference: str) -> None:

@@ -31,9 +31,10 @@ class OtherResult(Unconfirmed):
 class Confirmation:
     """The check of each entry against the digest of a member that has committed it, while this node's SQLite differs.
 
-    ``build`` names this node's SQLite. The loop thread sets three attributes: ``known`` has the others' digests by
-    log index, ``expected`` is when a member was last about to compute the next one, and ``decides`` lets the node do
-    without. The thread that applies calls the methods, and sets the last ``difference`` and ``unready_until``.
+    ``build`` names this node's SQLite. The loop thread sets four attributes: ``known`` has the others' digests by
+    log index, ``expected`` is when a member was last about to compute the next one, ``decides`` lets the node do
+    without, and ``announced`` is what a peer's :meth:`announce` has returned. The thread that applies calls the other
+    methods, and sets the last ``difference`` and ``unready_until``.
     """
 
     def __init__(self, build: str, machine: StateMachine) -> None:
@@ -43,13 +44,24 @@ class Confirmation:
         self.known: dict[int, frozenset[bytes]] = {}
         self.expected = self.unready_until = -inf
         self.decides = False
+        self.announced = ""
         self.difference: Stuck | None = None
         machine.confirm = self._confirm
+
+    def announce(self) -> str:
+        """Describe the reference for a handshake. The text is a build's name only if no other build came before."""
+        build, _, since = self._machine.state.reference
+        return f"{build} since log entry {since}" if since else build
+
+    @property
+    def reference(self) -> str:
+        """The SQLite whose result of the next entry counts. The log's oldest entries precede all references."""
+        return self._machine.state.reference.build or self.announced
 
     @property
     def needed(self) -> bool:
         """Whether the next entry needs a confirmation. Any thread."""
-        return self._machine.state.reference.build not in {"", self.build}
+        return self.reference not in {"", self.build}
 
     def is_ready(self, index: int) -> bool:
         """Return whether an entry need not wait for a digest."""
@@ -62,7 +74,7 @@ class Confirmation:
         if self._waiting[0] != index:
             self._waiting = index, monotonic()
         if monotonic() - max(self._waiting[1], self.expected) > PATIENCE_SECONDS:
-            raise Unconfirmed(self._reason("no member tells its result. Start the members that are down"))
+            raise Unconfirmed(self._reason("no member tells its result, so it needs a copy. Start any that are down"))
         return True
 
     def on_difference(self, stuck: Stuck) -> None:
@@ -85,4 +97,4 @@ class Confirmation:
             logger.warning("%s", self._reason(f"no member could confirm its result of log entry {index}"))
 
     def _reason(self, what: str) -> str:
-        return f"this node has SQLite {self.build}, the cluster {self._machine.state.reference.build}, and {what}"
+        return f"this node has SQLite {self.build}, the cluster {self.reference}, and {what}"

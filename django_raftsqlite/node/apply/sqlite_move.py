@@ -79,7 +79,7 @@ class SqliteMove(NodePart):
         confirmation.known = {at: known for at, known in confirmation.known.items() if at > state.applied_index}
         self._leader.hurries = confirmation.needed
         if confirmation.needed:
-            self._watch(view, reports, state.reference.build, leads=leads)
+            self._watch(view, reports, confirmation.reference, leads=leads)
         else:
             confirmation.decides, self._unaided_since = False, inf
 
