@@ -143,7 +143,10 @@ def follow(given: Given, node: NodeConfig, follows: str, first: NodeConfig, data
 
 def site_key(databases: Databases | None = None) -> KeyFile:
     """Return the first backup key in DATABASES, which also serves the databases that name none."""
-    databases = connections.settings if databases is None else databases
+    try:
+        databases = connections.settings if databases is None else databases
+    except ImproperlyConfigured:  # a program without Django's settings has no other databases
+        return NO_KEY
     keys = (read_backup_key(Given(alias, {"OPTIONS": _options(alias, databases)})) for alias in databases)
     return next(filter(None, keys), NO_KEY)
 

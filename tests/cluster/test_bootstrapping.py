@@ -153,7 +153,7 @@ def test_a_database_that_is_taken_over_does_not_wait(tmp_path):
 @pytest.mark.parametrize(("timeout", "delay"), [(1, 0.5), (5, 2.5), (60, 2.5)])
 def test_the_delay_leaves_time_for_the_first_write(tmp_path, timeout, delay):
     settings = {"ENGINE": "django_raftsqlite", "NAME": tmp_path / "db.sqlite3", "OPTIONS": {"timeout": timeout}}
-    assert configure("default", settings, databases={"default": settings}).node.founding_delay == delay
+    assert configure("default", settings).node.founding_delay == delay
 
 
 def test_a_node_without_a_port_does_not_wait(tmp_path):
