@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, connections
@@ -59,13 +59,7 @@ def node_figures(using: str = DEFAULT_DB_ALIAS) -> NodeFigures:
     """
     node = node_of(using)
     with connections[using].wrap_database_errors:
-        metrics = node.figures()
-    return {
-        "counters": metrics["counters"],
-        "writes": metrics["writes"],
-        "histograms": metrics["histograms"],
-        "recent": metrics["recent"],
-    }
+        return cast("NodeFigures", node.figures())
 
 
 def node_of(using: str) -> ProcessNode:

@@ -109,18 +109,7 @@ class ReleaseStatus(TypedDict):
     finished: str
 
 
-class MemberMeasures(TypedDict):
-    """The keys of a member's status that give its clock offset, disk usage and software versions."""
-
-    clock_offset: float | None
-    space: SpaceStatus
-    log_bytes: int | None
-    package: str | None
-    sqlite: str | None
-    release: ReleaseStatus | None
-
-
-class MemberStatus(MemberMeasures):
+class MemberStatus(TypedDict):
     """A member's status as seen from this node. ``heard`` is the age of the member's latest report.
 
     ``promotion_waits`` is true for a new member that is not yet made a voter, because its node runs in a short-lived
@@ -146,6 +135,12 @@ class MemberStatus(MemberMeasures):
     zone: str | None
     applying: ApplyingStatus | None
     heard: float | None
+    clock_offset: float | None
+    space: SpaceStatus
+    log_bytes: int | None
+    package: str | None
+    sqlite: str | None
+    release: ReleaseStatus | None
 
 
 class HostStatus(TypedDict):

@@ -16,7 +16,7 @@ from ...exceptions import LeaseTimeout
 from ...sqlite.text import shortened
 from ..api import NOBODY, UNLIMITED, Author, Ended, LockTimeouts, Yields
 from ..interfaces import Host
-from ..telemetry.utilization import Utilization
+from ..telemetry.metrics import Utilization
 from ..threads import Applied, Latch
 from .health import RequestRefused
 from .write_lock_timer import WriteLockTimer

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 from ...common import files
 from ...raft.net.handshake import Hello, Mismatch
@@ -67,8 +66,7 @@ class Agreement(NodePart):
 
         Also record which C library functions the peer computes differently.
         """
-        ours, theirs = _computes(here), _computes(there)
-        self._differing[there.source] = frozenset(name for name in ours.keys() & theirs if ours[name] != theirs[name])
+        self._differing[there.source] = _unequal(_computes(here), _computes(there))
         return differences(here, there)
 
     def differing(self, connected: Iterable[str]) -> dict[str, str]:
@@ -78,17 +76,15 @@ class Agreement(NodePart):
 
 def _read(path: Path) -> frozenset[str]:
     try:
-        noted: Any = json.loads(path.read_text(encoding="utf-8"))
-        return frozenset(map(str, noted))
+        return frozenset(map(str, json.loads(path.read_text(encoding="utf-8"))))
     except (OSError, ValueError, TypeError):
         return frozenset()
 
 
 def _computes(side: Hello) -> dict[str, str]:
     """Map each C library function, and the local time conversion, to a digest of its results on the given member."""
-    found = dict(_pairs(side.facts.get("mathematics", "")))
-    found |= {STEMMER: side.facts[STEMMER]} if STEMMER in side.facts else {}
-    return found | ({LOCAL_TIME: side.facts["local time"]} if "local time" in side.facts else {})
+    facts = {STEMMER: STEMMER, LOCAL_TIME: "local time"}
+    return _mathematics(side) | {name: side.facts[fact] for name, fact in facts.items() if fact in side.facts}
 
 
 def differences(here: Hello, there: Hello) -> Iterator[Mismatch]:
@@ -115,11 +111,10 @@ def _of_others(here: Hello, there: Hello) -> Iterator[Mismatch]:
     covered |= {STEMMER, HISTORY, REFERENCE, _CLUSTER_NAME, EXTENSIONS, READ_EXTENSIONS}
     if "local time" in here.facts and "local time" in there.facts:
         covered.add("tz")  # two names may denote the same time zone
-    for name in sorted((here.facts.keys() & there.facts.keys()) - covered):
-        if here.facts[name] != there.facts[name]:
-            advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
-            text = f"{advice}{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}"
-            yield Mismatch(text, fatal=bool(advice))
+    for name in sorted(_unequal(here.facts, there.facts) - covered):
+        advice = 'set the same OPTIONS["functions"] on both: ' if name == "functions" else ""
+        text = f"{advice}{name} differs: {_on(there, there.facts[name])}, {_on(here, here.facts[name])}"
+        yield Mismatch(text, fatal=bool(advice))
 
 
 def cluster_name_fact(name: str) -> dict[str, str]:
@@ -170,8 +165,7 @@ def _of_extensions(here: Hello, there: Hello) -> Iterator[Mismatch]:
 
 
 def _of_mathematics(here: Hello, there: Hello) -> Iterator[Mismatch]:
-    ours, theirs = (dict(_pairs(side.facts.get("mathematics", ""))) for side in (here, there))
-    differing = {name for name in ours.keys() & theirs.keys() if ours[name] != theirs[name]}
+    differing = _unequal(_mathematics(here), _mathematics(there))
     if not differing:
         return
     used = differing & _used(here, there)
@@ -213,10 +207,13 @@ def _used(here: Hello, there: Hello) -> set[str]:
     return {*here.facts.get("uses", "").split(), *there.facts.get("uses", "").split()}
 
 
-def _pairs(text: str) -> Iterator[tuple[str, str]]:
-    for word in text.split():
-        name, _, digest = word.partition(":")
-        yield name, digest
+def _mathematics(side: Hello) -> dict[str, str]:
+    return dict(word.partition(":")[::2] for word in side.facts.get("mathematics", "").split())
+
+
+def _unequal(ours: Mapping[str, str], theirs: Mapping[str, str]) -> frozenset[str]:
+    """Return the names that both sides have, but with different values."""
+    return frozenset(name for name in ours.keys() & theirs.keys() if ours[name] != theirs[name])
 
 
 def _on(side: Hello, value: str) -> str:

@@ -134,6 +134,7 @@ def plan_recovery(
         )
     others = tuple(member for member in members if member != config.address)
     waiting = max(last - state.applied_index, 0)
+    still_running = f"These still run: {_listed(running)}.\n" if running else ""
     text = f"""\
 {config.address} is about to leave its cluster of {", ".join(member.address for member in known)}
 and to start a new one of {", ".join(members)}, with its own data.
@@ -144,7 +145,7 @@ Do it on the most up-to-date surviving node. This one has log entries up to {las
 {waiting} are not applied yet, and version {state.version} of the database. Entries that may or may not have been
 committed count as committed.
 
-{_about(running)}\
+{still_running}\
 The former members must not keep running: stop them, move their database files and directories aside, and start
 them with OPTIONS["join"] = ["{config.address}"]. Those that are named here become voters automatically.
 """
@@ -220,10 +221,6 @@ def _listed(running: Mapping[str, int | None]) -> str:
         address if index is None else f"{address} (log entries up to {index})"
         for address, index in sorted(running.items())
     )
-
-
-def _about(running: Mapping[str, int | None]) -> str:
-    return f"These still run: {_listed(running)}.\n" if running else ""
 
 
 def _stuck_request(folder: Path, log: RaftLog, applied: int) -> StuckRequest | None:

@@ -3,5 +3,4 @@
 - ``busy`` finds the long operation, on this node or on the leader, that writes are waiting for.
 - ``delays`` records for how long transactions and requests have kept other writers waiting.
 - ``report`` builds the node's status, and the report that the node regularly sends to the other members.
-- ``write_lock`` says how busy the write lock is, and for whom most writers wait.
 """

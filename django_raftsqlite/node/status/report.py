@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, cast
 
 from ...common.clock import monotonic
 from ...common.timing import RECENT_SECONDS
@@ -14,8 +15,9 @@ from ...raft.driver import RaftDriver
 from ...raft.members import Member, Role
 from ...sqlite.determinism.stemmer import stemmer_version
 from ...sqlite.lock_modes import HASHED
+from ...sqlite.text import target_table
 from ..api import NodeConfig
-from ..apply.applier import Applier, Applying
+from ..apply.applier import Applier
 from ..apply.sqlite_move import SqliteMove
 from ..cluster.aborts import Aborts
 from ..cluster.leader import Leader
@@ -31,14 +33,21 @@ from ..integrity.verification import Verification
 from ..interfaces import Host
 from ..log.archive import Archiver
 from ..log.retention import Maintenance
-from ..messages.members import MemberReport
+from ..messages.locks import Wait
+from ..messages.members import MemberReport, WriteLockReport
 from ..protocol import Protocol
 from ..start.agreement import Agreement
-from ..status_types import ApplyingStatus, MemberStatus, NodeStatus, TransactionStatus, VerificationStatus
+from ..status_types import (
+    ApplyingStatus,
+    MemberStatus,
+    NodeStatus,
+    TransactionStatus,
+    VerificationStatus,
+    WriteLockStatus,
+)
 from ..telemetry.catching_up import CatchingUp
 from ..telemetry.measures import Measures
 from .busy import Busy
-from .write_lock import write_lock_report, write_lock_status
 
 QUEUE_SHOWN = 20
 COPY_AFTER_SECONDS = 300.0
@@ -115,7 +124,7 @@ class Report:
             "digest": state.digest.hex(),
             "protocol": protocol,
             "sqlite_move": self.sqlite_move.status(view),
-            "applying": _applying_status(self.busy.here()),
+            "applying": self._applying(),
             "wal_bytes": self.applier.wal_bytes,
             "oldest_snapshot": self._snapshot_age(),
             "members": members,
@@ -125,9 +134,7 @@ class Report:
             "problem": view.problem,
             "host": {"pid": os.getpid(), "reluctant": self.config.reluctant},
             "lease": self.at_work(),
-            "write_lock": write_lock_status(
-                [write_lock_report(self.lease_queue, self.leader.sequencer), *turns], waits
-            ),
+            "write_lock": _write_lock_status([self._write_lock(), *turns], waits),
             "waiting": len(self.leader.sequencer) + len(self.lease_queue),
             "queue": self._queue(),
             "transactions": [
@@ -157,6 +164,16 @@ class Report:
     def _stuck(self) -> str | None:
         stuck = self.applier.stuck
         return None if stuck is None else str(stuck)
+
+    def _applying(self) -> ApplyingStatus | None:
+        applying = self.busy.here()
+        return None if applying is None else cast("ApplyingStatus", asdict(applying))
+
+    def _write_lock(self) -> WriteLockReport:
+        """Return what this node tells the others about its use of the write lock. A leader counts direct writes."""
+        queue, write_lock = self.lease_queue, self.lease_queue.holder
+        holder = ("", "") if write_lock is None else (write_lock.author.transaction, target_table(write_lock.what))
+        return round(queue.utilization(), 3), len(queue) + self.leader.sequencer.count_writes(), *holder
 
     def _snapshot_age(self) -> float | None:
         """Return the age in seconds of the oldest SQLite read snapshot that is open in this process, or None."""
@@ -225,8 +242,12 @@ class Report:
             "zone": report.get("zone") or None,
             "applying": report.get("applying"),
             "heard": round(monotonic() - report["heard"], 3) if report else None,
-            **self.measures.of_member(address, report),
+            "clock_offset": self.measures.clocks.offsets.get(address),
             "space": space,
+            "log_bytes": report.get("log_bytes"),
+            "package": report.get("package"),
+            "sqlite": report.get("sqlite"),
+            "release": report.get("release"),
         }
 
     def progress(self) -> MemberReport:
@@ -248,12 +269,12 @@ class Report:
             **self.preference.progress(),
             "speaks": self.config.protocols[1],
             "turn": self.lease_queue.who(),
-            "turns": write_lock_report(self.lease_queue, self.leader.sequencer),
+            "turns": self._write_lock(),
             "transactions": self.transactions.to_report(),
             "receiving": self.maintenance.receiving,
             "lacking": sorted(self.driver.view.awaits_copies),
             "archive": None if self.archiver is None else self.archiver.report(self.driver.view),
-            "applying": _applying_status(self.busy.here()),
+            "applying": self._applying(),
             "log_bytes": self.driver.log_bytes,
             **self.measures.progress(),
             **self.sqlite_move.progress(),
@@ -285,16 +306,7 @@ def _commit_index(report: MemberReport, view: RaftView) -> int:
 
 def _transaction(address: str, row: Sequence[Any]) -> TransactionStatus:
     """Convert a reported transaction from a tuple to a dictionary. A newer release may append more fields."""
-    fields = dict(zip(FIELDS, row, strict=False))
-    return {
-        "node": address,
-        "id": fields["id"],
-        "process": fields["process"],
-        "thread": fields["thread"],
-        "seconds": fields["seconds"],
-        "state": fields["state"],
-        "statement": fields["statement"],
-    }
+    return cast("TransactionStatus", {"node": address, **dict(zip(FIELDS, row, strict=False))})
 
 
 def _verification(verified: Any) -> VerificationStatus | None:
@@ -307,7 +319,17 @@ def _verification(verified: Any) -> VerificationStatus | None:
     return status
 
 
-def _applying_status(applying: Applying | None) -> ApplyingStatus | None:
-    if applying is None:
-        return None
-    return {"index": applying.index, "seconds": applying.seconds, "statement": applying.statement}
+def _write_lock_status(reports: Iterable[WriteLockReport], waits: Iterable[Wait]) -> WriteLockStatus:
+    """Add up the members' reports, and find the longest queue, for the write lock or for one transaction's rows."""
+    waiters = Counter({wait.waiter: (wait.holder, wait.table) for wait in waits}.values())
+    deferred = waiters.pop(("", ""), 0)
+    shares, queued, transactions, tables = zip(*reports, strict=True)
+    waiters[max(zip(transactions, tables, strict=True))] += sum(queued) + deferred
+    ((transaction, table), most), *_ = waiters.most_common(1)
+    return {
+        "held": round(min(sum(shares), 1.0), 3),
+        "waiting": waiters.total(),
+        "most_awaited": {"transaction": transaction or None, "table": table or None, "waiting": most}
+        if most
+        else None,
+    }

@@ -15,7 +15,7 @@ from ...common.clock import monotonic
 from ..messages.members import Timestamps
 
 LATEST_SHARE = 0.2
-"""The weight of the latest measurement in the moving averages of offsets and round trips."""
+"""The weight of the latest measurement in the moving averages of offsets."""
 EXPIRY_SECONDS = 10.0
 """The age at which a peer's last timestamp is too old to echo back, which the peer needs to time a round trip."""
 
@@ -28,13 +28,11 @@ class Clocks:
     time for which the sender has held that timestamp. The offsets are only displayed and used for warnings. This
     object belongs to the loop thread.
 
-    ``offsets`` maps each member to the seconds by which that member's clock is ahead. ``round_trips`` only serves to
-    compute the offsets, and includes the delays of both nodes' load.
+    ``offsets`` maps each member to the seconds by which that member's clock is ahead.
     """
 
     def __init__(self) -> None:
         self._heard: dict[str, tuple[float, float]] = {}  # each peer's last timestamp, and the time of arrival
-        self.round_trips: dict[str, float] = {}
         self.offsets: dict[str, float] = {}
 
     def stamp(self, peer: str) -> Timestamps:
@@ -57,15 +55,13 @@ class Clocks:
         sent, held = message["pong"]
         trip = max(now - float(sent) - float(held), 0.0)
         offset = float(message["time"]) + trip / 2 - time.time()
-        before = self.round_trips.get(peer)
-        share = 1.0 if before is None else LATEST_SHARE
-        self.round_trips[peer] = trip * share + (before or 0.0) * (1.0 - share)
+        share = LATEST_SHARE if peer in self.offsets else 1.0
         self.offsets[peer] = offset * share + self.offsets.get(peer, 0.0) * (1.0 - share)
 
     def forget(self, peer: str) -> None:
         """Discard the clock measurements of a peer that has disconnected, so that a new connection starts afresh."""
-        for known in (self._heard, self.round_trips, self.offsets):
-            known.pop(peer, None)
+        self._heard.pop(peer, None)
+        self.offsets.pop(peer, None)
 
 
 def uptime() -> int:

@@ -21,7 +21,7 @@ from ...raft.members import Members, Role
 from ..api import NodeConfig
 from ..events import Events, LeaderChanged, MemberChanged, NodeReady
 from ..messages.members import MemberReport
-from ..status_types import BackupStatus, MemberMeasures, NodeMeasures
+from ..status_types import BackupStatus, NodeMeasures
 from .clocks import Clocks
 from .metrics import Metrics, Recent
 from .releases import installed_release
@@ -192,18 +192,6 @@ class Measures:
             "leader_since": None if self._leader is None else seconds,
             "package": __version__,
             "sqlite": apsw.sqlite_lib_version(),
-        }
-
-    def of_member(self, address: str, report: MemberReport) -> MemberMeasures:
-        """Return the measurements for a member's status, taken from that member's ``report``."""
-        space: Any = report.get("space") or {}
-        return {
-            "clock_offset": self.clocks.offsets.get(address),
-            "space": space,
-            "log_bytes": report.get("log_bytes"),
-            "package": report.get("package"),
-            "sqlite": report.get("sqlite"),
-            "release": report.get("release"),
         }
 
     def to_builtins(self) -> dict[str, Any]:

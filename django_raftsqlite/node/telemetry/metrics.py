@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 
 from ...common.clock import monotonic
@@ -24,10 +24,19 @@ NOTES = ("rebases", "conflicts", "dropped", "cache_hits", "cache_misses", "curre
 
 ENDS = ("done", "error", "conflict", "locked", "unavailable", "unknown")
 """The names of the outcomes by which finished writes are counted."""
+_OF_STATUS = {
+    Status.DONE: "done",
+    Status.ERROR: "error",
+    Status.ABORTED: "error",
+    Status.CONFLICT: "conflict",
+    Status.REPLAY_DIFFERS: "conflict",
+}
+_OF_ERROR = {CommitOutcomeUnknown: "unknown", LeaseTimeout: "locked", Unavailable: "unavailable"}
 
 POINT_INTERVAL_SECONDS = 2.0
 """The time, in seconds, between two samples in the time series of the last minutes (:class:`Recent`)."""
 POINTS = 300
+WINDOW_SECONDS = 60
 
 
 class Histogram:
@@ -65,6 +74,31 @@ def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> fl
             return least + (most - least) * (wanted - below) / count
         below += count
     return bounds[-1]
+
+
+class Utilization:
+    """The share of the last minute for which something was in use. The owner serializes the calls."""
+
+    def __init__(self) -> None:
+        self._busy_since: float | None = None
+        self._seconds: deque[tuple[int, float]] = deque(maxlen=WINDOW_SECONDS)
+
+    def set(self, *, busy: bool) -> None:
+        """Record whether the thing is in use from now on."""
+        now, since = monotonic(), self._busy_since
+        self._busy_since = now if busy else None
+        if since is None:
+            return
+        for second in range(int(max(since, now - WINDOW_SECONDS)), int(now) + 1):
+            earlier = self._seconds.pop()[1] if self._seconds and self._seconds[-1][0] == second else 0.0
+            self._seconds.append((second, earlier + min(now, second + 1) - max(since, second)))
+
+    def share(self) -> float:
+        """Return the busy share of the window, between 0 and 1."""
+        self.set(busy=self._busy_since is not None)
+        now = monotonic()
+        first = int(now) + 1 - WINDOW_SECONDS
+        return sum(busy for second, busy in self._seconds if second >= first) / (now - first)
 
 
 class Metrics:
@@ -125,17 +159,7 @@ class Metrics:
 
     def to_builtins(self) -> Totals:
         """Return all counters and histograms as built-in types."""
-        histograms = {
-            "fsync": self.fsync,
-            "apply": self.apply,
-            "batch": self.batch,
-            "batch_bytes": self.batch_bytes,
-            "commit": self.commit,
-            "lease_wait": self.lease_wait,
-            "lease_held": self.lease_held,
-            "read_barrier": self.read_barrier,
-            "read_lease_wait": self.read_lease_wait,
-        }
+        histograms = {name: each.to_builtins() for name, each in vars(self).items() if isinstance(each, Histogram)}
         return {
             "counters": {
                 "elections": self.elections,
@@ -144,7 +168,7 @@ class Metrics:
                 **self._notes,
             },
             "writes": dict(self._writes),
-            "histograms": {name: histogram.to_builtins() for name, histogram in histograms.items()},
+            "histograms": histograms,
         }
 
 
@@ -154,23 +178,8 @@ def end_of(result: Outcome | BaseException) -> str | None:
     Return None if the result is not counted, because the write continues elsewhere or never began.
     """
     if isinstance(result, Outcome):
-        match result.status:
-            case Status.DONE:
-                return "done"
-            case Status.ERROR | Status.ABORTED:
-                return "error"
-            case Status.CONFLICT | Status.REPLAY_DIFFERS:
-                return "conflict"
-            case _:
-                return None
-    for kind, how in (
-        (CommitOutcomeUnknown, "unknown"),
-        (LeaseTimeout, "locked"),
-        (Unavailable, "unavailable"),
-    ):
-        if isinstance(result, kind):
-            return how
-    return None
+        return _OF_STATUS.get(result.status)
+    return next((how for kind, how in _OF_ERROR.items() if isinstance(result, kind)), None)
 
 
 class Recent:

@@ -22,7 +22,6 @@ else:
 
 COMMIT = "raftsqlite.commit"
 LEASE_WAIT = "raftsqlite.lease_wait"
-SPANS = (COMMIT, LEASE_WAIT)
 
 _nothing = nullcontext()
 
@@ -32,27 +31,20 @@ def span(name: str, config: NodeConfig, **attributes: bool | int | str) -> Abstr
 
     The span carries the node's attributes, and each keyword argument as the attribute ``raftsqlite.<keyword>``.
     """
-    return _nothing if _tracer is None or not _provided() else _span(name, config, attributes)
-
-
-def _provided() -> bool:
-    # Without this check, a span would take 15 us even when no provider records the span.
-    return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+    # Without the second check, a span would take 15 us even when no provider records the span.
+    if _tracer is None or isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
+        return _nothing
+    return _span(name, config, attributes)
 
 
 @contextmanager
 def _span(name: str, config: NodeConfig, attributes: dict[str, bool | int | str]) -> Iterator[None]:
     assert _tracer is not None
-    span_attributes: dict[str, bool | int | str] = {
-        "db.system.name": "sqlite",
-        "db.namespace": config.name.name,
-        "raftsqlite.node": config.address,
-    }
-    span_attributes |= {f"raftsqlite.{key}": value for key, value in attributes.items()}
+    own = {f"raftsqlite.{key}": value for key, value in {"node": config.address, **attributes}.items()}
     with _tracer.start_as_current_span(
         name,
         kind=trace.SpanKind.CLIENT,
-        attributes=span_attributes,
+        attributes={"db.system.name": "sqlite", "db.namespace": config.name.name, **own},
         record_exception=False,
         set_status_on_exception=False,
     ) as current:

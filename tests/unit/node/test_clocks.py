@@ -12,7 +12,7 @@ from tests.support.clocks import Clock, set_time
 # The other members
 
 
-def test_the_round_trip_and_the_offset_of_a_clock_are_measured_by_what_is_said_anyway() -> None:
+def test_the_offset_of_a_clock_is_measured_by_what_is_said_anyway() -> None:
     """Here, what is sent takes 30 ms there and 30 ms back, and waits for 0.4 s; the other clock is 5 s ahead."""
     mine, other = Clocks(), Clocks()
 
@@ -30,7 +30,6 @@ def test_the_round_trip_and_the_offset_of_a_clock_are_measured_by_what_is_said_a
         there(began + 0.03).receive("a", said)
         answer = there(began + 0.43).stamp("a")
         here(began + 0.46).receive("b", answer)
-    assert mine.round_trips["b"] == pytest.approx(0.06)
     assert mine.offsets["b"] == pytest.approx(5.0)
     assert other.offsets["a"] == pytest.approx(-5.0)
 
@@ -50,7 +49,7 @@ def test_what_was_heard_long_ago_or_in_another_session_is_not_answered() -> None
 def test_a_member_that_says_nothing_of_time_is_no_fault() -> None:
     clocks = Clocks()
     clocks.receive("b", {"applied": 7})
-    assert clocks.round_trips == {}
+    assert clocks.offsets == {}
 
 
 # Log time passes evenly, whoever leads and whatever the clocks on the walls say
