@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
-from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
@@ -14,46 +13,6 @@ from django.db import DEFAULT_DB_ALIAS
 from ... import __version__
 from ...common.wording import escape_unencodable
 from ..context import Context
-
-NAMES = (
-    "status",
-    "transactions",
-    "end",
-    "verify",
-    "snapshot",
-    "analyze",
-    "retry",
-    "abort",
-    "add",
-    "remove",
-    "transfer",
-    "recover",
-    "readdress",
-    "init",
-    "serve",
-    "node",
-    "cert",
-    "keys",
-    "http",
-    "locks",
-    "unlock",
-    "consumer",
-    "only",
-    "once",
-    "worker",
-    "backup",
-    "backups",
-    "restore",
-    "rows",
-    "drill",
-    "load",
-    "assess",
-    "copy",
-    "compatibility",
-    "files",
-)
-"""The verbs, in the order of ``--help`` and of docs/commands.md."""
-VERBS = {name: import_module(f"..verbs.{name}", __package__) for name in NAMES}
 
 GROUPS = {
     "Set up and run": {
@@ -102,18 +61,18 @@ GROUPS = {
         "once": "run a program on one machine, once in each period",
         "keys": "read and write the key-value store",
     },
+    "Other": {"files": "import, export and undelete uploaded files"},
 }
+"""The verbs with their lines in ``--help``, in the order of that and of docs/commands.md."""
+VERBS = {name: import_module(f"..verbs.{name}", __package__) for lines in GROUPS.values() for name in lines}
 
 
-def overview(helps: Mapping[str, str]) -> str:
-    """Return the list of the verbs in ``helps``. One that has no line above shows the beginning of its own help."""
-    grouped = {verb for lines in GROUPS.values() for verb in lines}
-    others = {verb: text.partition(";")[0] for verb, text in helps.items() if verb not in grouped}
-    width = max(map(len, helps))
+def overview() -> str:
+    """Return the list of the verbs."""
+    width = max(map(len, VERBS))
     parts = [
-        "\n".join([f"{title}:", *(f"  {verb:<{width}}  {line}" for verb, line in lines.items() if verb in helps)])
-        for title, lines in {**GROUPS, "Other": others}.items()
-        if lines
+        "\n".join([f"{title}:", *(f"  {verb:<{width}}  {line}" for verb, line in lines.items())])
+        for title, lines in GROUPS.items()
     ]
     return "\n\n".join([*parts, "manage.py raft VERB --help describes a verb."])
 
@@ -136,18 +95,16 @@ class Command(BaseCommand):
         verbs = parser.add_subparsers(dest="verb", metavar="VERB", help=SUPPRESS, prog=parser.prog)
         for verb in VERBS.values():
             verb.add(verbs)
-        helps = {choice.dest: choice.help or "" for choice in verbs._choices_actions}
-        for name, text in helps.items():
-            verbs.choices[name].description = verbs.choices[name].description or text
-        self._overview = overview(helps)
+        for choice in verbs._choices_actions:
+            verbs.choices[choice.dest].description = choice.help
         parser.usage = "%(prog)s [options] VERB ..."
-        parser.description = f"{self.help}\n\n{self._overview}"
+        parser.description = f"{self.help}\n\n{overview()}"
         parser.formatter_class = Formatter
 
     def handle(self, *_args: Any, verb: str | None, **options: Any) -> None:
         escape_unencodable()
         if verb is None:
-            raise CommandError(f"write a verb.\n\n{self._overview}", returncode=2)
+            raise CommandError(f"write a verb.\n\n{overview()}", returncode=2)
         try:
             VERBS[verb].run(Context(self, options.get("database") or DEFAULT_DB_ALIAS, options))
         except ImproperlyConfigured as error:
