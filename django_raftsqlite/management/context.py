@@ -105,12 +105,13 @@ class Context:
 
 
 @contextmanager
-def command_errors() -> Iterator[None]:
-    """Turn a node's OperationalError into a CommandError with exit status 1."""
+def command_errors(*kinds: type[Exception], returncode: int = 1) -> Iterator[None]:
+    """Turn these kinds of errors, by default a node's OperationalError, into a CommandError with the same text."""
+    caught = kinds or (OperationalError,)
     try:
         yield
-    except OperationalError as error:
-        raise CommandError(str(error)) from error
+    except caught as error:
+        raise CommandError(str(error), returncode=returncode) from error
 
 
 def user_name() -> str:

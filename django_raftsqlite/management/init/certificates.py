@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,22 +19,20 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
+    _Authority = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
+
 AUTHORITY_DAYS = 3650
 MEMBER_DAYS = 730
 _EARLIER = datetime.timedelta(minutes=10)
 """The time by which certificates are backdated, because the members' clocks differ."""
 
 
-class CertificateError(CommandError):
-    """A certificate could not be made; nothing was written."""
-
-
 def require_cryptography() -> None:
-    """Raise CertificateError unless the extra is installed."""
+    """Raise CommandError unless the extra is installed."""
     try:
         import cryptography  # noqa: F401, PLC0415 - an extra
     except ImportError:
-        raise CertificateError("this needs cryptography: pip install 'cryptography>=42'") from None
+        raise CommandError("this needs cryptography: pip install 'cryptography>=42'") from None
 
 
 def file_stem(host: str) -> str:
@@ -43,20 +42,9 @@ def file_stem(host: str) -> str:
 
 def init_authority(folder: Path, name: str, days: int) -> str:
     """Make ``authority.pem`` and ``authority.key`` in a folder, which is made if need be. Replaces nothing."""
-    from cryptography import x509  # noqa: PLC0415
-    from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
-
     if not 1 <= len(name) <= 64 or not name.isprintable():
-        raise CertificateError(f"the name of a CA must have 1 to 64 characters, not {name!r:.80}")
-    key = ec.generate_private_key(ec.SECP256R1())
-    usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
-    builder = (
-        _builder(name, key, key, days)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(x509.KeyUsage(**usage), critical=True)
-    )
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _write_pair(folder, "authority", builder, key, key)
+        raise CommandError(f"the name of a CA must have 1 to 64 characters, not {name!r:.80}")
+    _write_pair(folder, "authority", *_make_pair(name, days))
     return (
         f'{folder / "authority.pem"} goes to every member (OPTIONS["tls"]["authority"]).\n'
         f"{folder / 'authority.key'} goes to none: anyone who has it can create members. Keep it offline."
@@ -65,27 +53,9 @@ def init_authority(folder: Path, name: str, days: int) -> str:
 
 def issue_certificate(folder: Path, hosts: list[str], days: int, out: Path) -> str:
     """Make the certificate of a member, signed by the authority in ``folder``. Replaces nothing."""
-    from cryptography import x509  # noqa: PLC0415
-    from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
-    from cryptography.x509.oid import ExtendedKeyUsageOID  # noqa: PLC0415
-
     names = list(dict.fromkeys(_host(each) for each in hosts))
-    authority, signer = _load_authority(folder)
-    key = ec.generate_private_key(ec.SECP256R1())
-    usage = dict.fromkeys(_USAGES, False) | {"digital_signature": True}
-    builder = (
-        _builder("django-raftsqlite member", key, signer, days, authority)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.KeyUsage(**usage), critical=True)
-        # A member is dialled by some of the others, and dials the rest.
-        .add_extension(
-            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
-        )
-        .add_extension(x509.SubjectAlternativeName([_general_name(each) for each in names]), critical=False)
-    )
     stem = file_stem(names[0])
-    out.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _write_pair(out, stem, builder, key, signer)
+    _write_pair(out, stem, *_make_pair("django-raftsqlite member", days, names, _load_authority(folder)))
     return f"{out / stem}.pem and {out / stem}.key go to the member on {' alias '.join(names)}, and nowhere else."
 
 
@@ -108,7 +78,7 @@ def _host(text: str) -> str:
         return str(ipaddress.ip_address(text.strip("[]")))
     parsed = parse_address(text if ":" in text else f"{text}:1")
     if isinstance(parsed, str):
-        raise CertificateError(f"{text!r} is not a host: {parsed}")
+        raise CommandError(f"{text!r} is not a host: {parsed}")
     try:
         return str(ipaddress.ip_address(parsed[0]))
     except ValueError:
@@ -124,23 +94,31 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _builder(
-    name: str,
-    key: ec.EllipticCurvePrivateKey,
-    signer: ec.EllipticCurvePrivateKey,
-    days: int,
-    authority: x509.Certificate | None = None,
-) -> x509.CertificateBuilder:
+def _make_pair(
+    name: str, days: int, hosts: Sequence[str] = (), issuer: _Authority | None = None
+) -> tuple[bytes, bytes]:
+    """Return a new key and its certificate as PEM: a member's on ``hosts``, or without an ``issuer`` a CA's."""
     from cryptography import x509  # noqa: PLC0415
+    from cryptography.hazmat.primitives import hashes, serialization  # noqa: PLC0415
+    from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
+    from cryptography.x509.oid import ExtendedKeyUsageOID  # noqa: PLC0415
 
+    key = ec.generate_private_key(ec.SECP256R1())
+    authority, signer = issuer or (None, key)
+    is_ca = authority is None
+    usage = dict.fromkeys(_USAGES, False) | {
+        "key_cert_sign": is_ca,
+        "crl_sign": is_ca,
+        "digital_signature": not is_ca,
+    }
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     now = datetime.datetime.now(datetime.UTC)
     until = now + datetime.timedelta(days=days)
     if authority is not None and until > authority.not_valid_after_utc:
         until = authority.not_valid_after_utc
     if until <= now:
-        raise CertificateError(f"the CA has expired ({until:%Y-%m-%d}): create a new one in another directory")
-    return (
+        raise CommandError(f"the CA has expired ({until:%Y-%m-%d}): create a new one in another directory")
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject if authority is None else authority.subject)
@@ -151,10 +129,19 @@ def _builder(
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         # The authority's own key id: two authorities of one name are told apart by it while one replaces the other.
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(x509.KeyUsage(**usage), critical=True)
     )
+    if not is_ca:  # A member is dialled by some of the others, and dials the rest.
+        purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        builder = builder.add_extension(x509.SubjectAlternativeName(map(_general_name, hosts)), critical=False)
+    encoding = serialization.Encoding.PEM
+    private = key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return private, builder.sign(signer, hashes.SHA256()).public_bytes(encoding)
 
 
-def _load_authority(folder: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def _load_authority(folder: Path) -> _Authority:
     from cryptography import x509  # noqa: PLC0415
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
@@ -162,33 +149,23 @@ def _load_authority(folder: Path) -> tuple[x509.Certificate, ec.EllipticCurvePri
     path, key_path = folder / "authority.pem", folder / "authority.key"
     for each in (path, key_path):
         if not each.is_file():
-            raise CertificateError(f"there is no {each}: create a CA with raft cert init, or name its --dir")
+            raise CommandError(f"there is no {each}: create a CA with raft cert init, or name its --dir")
     try:
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
         key = serialization.load_pem_private_key(key_path.read_bytes(), password=None)
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"{path} and {key_path} cannot be read: {error}") from error
+        raise CommandError(f"{path} and {key_path} cannot be read: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise CertificateError(f"{key_path} is not the key of {path}, as raft cert init creates them")
+        raise CommandError(f"{key_path} is not the key of {path}, as raft cert init creates them")
     return certificate, key
 
 
-def _write_pair(
-    folder: Path,
-    stem: str,
-    builder: x509.CertificateBuilder,
-    key: ec.EllipticCurvePrivateKey,
-    signer: ec.EllipticCurvePrivateKey,
-) -> None:
-    from cryptography.hazmat.primitives import hashes, serialization  # noqa: PLC0415
-
-    encoding = serialization.Encoding.PEM
-    certificate = builder.sign(signer, hashes.SHA256()).public_bytes(encoding)
-    private = key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+def _write_pair(folder: Path, stem: str, private: bytes, certificate: bytes) -> None:
+    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     paths = folder / f"{stem}.key", folder / f"{stem}.pem"
     for path in paths:
         if path.exists():
-            raise CertificateError(
+            raise CommandError(
                 f"{path} already exists, and is never overwritten: remove it, or name another directory"
             )
     _create(paths[0], private, 0o600)

@@ -4,16 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from django.core.management.base import CommandError
+
 from ..arguments import Verbs
-from ..context import Context
-from ..init.certificates import (
-    AUTHORITY_DAYS,
-    MEMBER_DAYS,
-    CertificateError,
-    init_authority,
-    issue_certificate,
-    require_cryptography,
-)
+from ..context import Context, command_errors
+from ..init.certificates import AUTHORITY_DAYS, MEMBER_DAYS, init_authority, issue_certificate, require_cryptography
 
 
 def add(verbs: Verbs) -> None:
@@ -44,12 +39,10 @@ def run(context: Context) -> None:
     require_cryptography()
     folder, days = Path(options["dir"]), options["days"]
     if not 1 <= days <= AUTHORITY_DAYS * 10:
-        raise CertificateError(f"--days {days} must be from 1 to {AUTHORITY_DAYS * 10}")
-    try:
+        raise CommandError(f"--days {days} must be from 1 to {AUTHORITY_DAYS * 10}")
+    with command_errors(OSError):
         if options["deed"] == "init":
             done = init_authority(folder, options["name"], days)
         else:
             done = issue_certificate(folder, options["hosts"], days, Path(options["out"] or folder))
-    except OSError as error:
-        raise CertificateError(str(error)) from error
     context.write(done)
