@@ -33,6 +33,11 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def with_port(host: str, port: int) -> str:
+    """Return HOST:PORT, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def _host_fault(host: str) -> str | None:
     if not host:
         return "it has no host"

@@ -45,6 +45,15 @@ _migrating: ContextVar[frozenset[str]] = ContextVar("migrating", default=frozens
 """The aliases whose lock the caller holds. A migration or a receiver of its signals may call this command."""
 
 
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    before = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(before)
+
+
 def _overridden_command() -> type:
     """Return the command that would run without this one: that of a later application, or Django's."""
     configs = list(apps.get_app_configs())
@@ -84,23 +93,18 @@ class Command(Overridden):
 
     def execute(self, *args: Any, **options: Any) -> Any:
         escape_unencodable()
-        before = announcer.set(self._announce if options.get("verbosity", 1) else announcer.get())
         try:
-            return super().execute(*args, **options)
+            with _setting(announcer, self._announce if options.get("verbosity", 1) else announcer.get()):
+                return super().execute(*args, **options)
         except Error as error:
             # A program that calls the command gets the database's error, with the advice as its note.
             if getattr(self, "_called_from_command_line", False) and (advice := advice_for(error)):
                 raise CommandError(advice) from error
             raise
-        finally:
-            announcer.reset(before)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
-        before = before_migrating.set(True)
-        try:
+        with _setting(before_migrating, True):
             super().check(*args, **kwargs)
-        finally:
-            before_migrating.reset(before)
 
     def _announce(self, _level: int, text: str) -> None:
         self.stdout.write(f"\n    {text}", ending="")  # between "Applying ..." and "OK"
@@ -117,9 +121,8 @@ class Command(Overridden):
         self._connection, self._held = connection, None
         self._transaction = ExitStack()
         verbose = bool(options.get("verbosity", 1))
-        with ExitStack() as stack:
+        with _setting(_migrating, _migrating.get() | {alias}), ExitStack() as stack:
             stack.callback(setattr, self, "_connection", None)
-            stack.callback(_migrating.reset, _migrating.set(_migrating.get() | {alias}))
             self._lock(stack, options.get("lock_wait", WAIT_SECONDS), verbose=verbose)
             if self._no_leader is not None:
                 stack.enter_context(reads("local", using=alias))
@@ -142,11 +145,8 @@ class Command(Overridden):
     @contextmanager
     def _comparing(self, connection: Any, *, is_new: bool) -> Iterator[None]:
         """Name the tables that differ from their models, after a first build, skipped SQL or a nullable key."""
-        before = skipped_in.set(aliases := set[str]())
-        try:
+        with _setting(skipped_in, aliases := set[str]()):
             yield
-        finally:
-            skipped_in.reset(before)
         has_null_key = self._held is not None and look_up(connection, _NULLABLE_KEYS)
         for message in of_tables(connection) if is_new or has_null_key or connection.alias in aliases else ():
             if not message.is_silenced():

@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 from argparse import ArgumentParser
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from ...exceptions import OperationalError
 from ...node.api import NodeConfig
 from ...node.registry import hosted_status
 from ...status import aliases as our_aliases
+from ..context import command_errors
 from ..local.cluster import LOOPBACK, ClusterError, PlannedNode, plan_cluster, require_free_ports
 from ..local.reloading import FileWatch
 from ..local.second_terminal import VARIABLE, announced
@@ -80,7 +82,7 @@ class Command(BaseCommand):
         aliases = our_aliases()
         if not aliases:
             raise CommandError(with_setups('no database in DATABASES has the ENGINE "django_raftsqlite"'))
-        try:
+        with command_errors(ClusterError, ImproperlyConfigured):
             nodes = plan_cluster(
                 options["dir"].absolute(),
                 nodes=options["nodes"],
@@ -92,8 +94,6 @@ class Command(BaseCommand):
             require_free_ports(nodes)
             self._nodes = {node.name: node for node in nodes}
             self._configs = {node.name: _configs(node) for node in nodes}
-        except (ClusterError, ImproperlyConfigured) as error:
-            raise CommandError(str(error)) from error
         self._members = {
             config.address: name for name, configs in self._configs.items() for config in configs.values()
         }
@@ -114,18 +114,13 @@ class Command(BaseCommand):
             sys.exit(status)
 
     def _supervise(self, supervisor: Supervisor, watch: FileWatch | None) -> int:
-        numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-        before = {number: signal.signal(number, lambda *_: supervisor.stop()) for number in numbers}
-        try:
+        with ExitStack() as stack:
+            stack.callback(self._announce, "stopped")
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                stack.callback(signal.signal, number, signal.signal(number, lambda *_: supervisor.stop()))
             if watch is not None:
-                watch.start()
+                stack.enter_context(closing(watch)).start()
             return supervisor.run()
-        finally:
-            if watch is not None:
-                watch.close()
-            for number, handler in before.items():
-                signal.signal(number, handler)
-            self._announce("stopped")
 
     def _program(self, node: PlannedNode, *arguments: str) -> Program:
         environment = {environment_variable(alias): json.dumps(_settings_of(node, alias)) for alias in node.settings}

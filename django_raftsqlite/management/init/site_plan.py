@@ -14,7 +14,7 @@ from pathlib import Path
 from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS
 
-from ...common.addresses import parse_address
+from ...common.addresses import parse_address, with_port
 from ...configuration.environment import environment_variable
 from ..serve.served import CHECK_TIMEOUT_SECONDS, GRACE_SECONDS, NODE_STOP_SECONDS
 from .certificates import file_stem
@@ -55,11 +55,6 @@ def checked_host(text: str) -> str:
     if address.is_unspecified or address.is_multicast or "%" in text:
         raise CommandError(f"{text!r} is not an address at which other machines can reach this one")
     return str(address)
-
-
-def with_port(host: str, port: int) -> str:
-    """Return HOST:PORT, with an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from django.core.management.base import CommandError
 from django.db import Error
 
 from ...statistics import analyze
 from ..arguments import Verbs, add_database
-from ..context import Context
+from ..context import Context, command_errors
 
 
 def add(verbs: Verbs) -> None:
@@ -20,8 +19,6 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     context.check_database()
-    try:
+    with command_errors(Error):
         tables = analyze(context.alias)
-    except Error as error:
-        raise CommandError(str(error)) from error
     context.inform(f"Analyzed {', '.join(tables)}." if tables else "No table was analyzed.")

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from django.core.management.base import CommandError
 
-from ...common.addresses import is_loopback, parse_address
+from ...common.addresses import is_loopback, parse_address, with_port
 from ...exceptions import OperationalError
 from ...node.registry import open_node
 from ..arguments import Verbs, add_database
@@ -67,7 +67,7 @@ def run(context: Context) -> None:
     url = given or _default_url(host, _listening(server)[0][1], config.address)
     api.advertised = None if url is None else Advertised(url, given is not None)
     with advertising(config, url):
-        serving = f"serving {alias} at {', '.join(_joined(*each) for each in _listening(server))}"
+        serving = f"serving {alias} at {', '.join(f'http://{with_port(*each)}' for each in _listening(server))}"
         context.write(serving)
         context.notify(f"READY=1\nSTATUS={serving}")
         server.run()
@@ -78,16 +78,12 @@ def _listening(server: Any) -> list[tuple[str, int]]:
     return getattr(server, "effective_listen", None) or [(server.effective_host, server.effective_port)]
 
 
-def _joined(host: str, port: int) -> str:
-    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
-
-
 def _default_url(host: str, port: int, member: str) -> str | None:
     """Return where other members' clients reach a server that listens there, or None if they cannot."""
     machine = urlsplit(f"//{member}").hostname or member
     if is_loopback(host) and not is_loopback(machine):
         return None
-    return _joined(machine if host in {"0.0.0.0", "::", "*"} else host, port)  # noqa: S104 - only compared
+    return "http://" + with_port(machine if host in {"0.0.0.0", "::", "*"} else host, port)  # noqa: S104 - only compared
 
 
 def _url(text: str) -> str:

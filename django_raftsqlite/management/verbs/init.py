@@ -21,6 +21,7 @@ from django.db import DEFAULT_DB_ALIAS
 from django.http.request import validate_host
 from django.urls import is_valid_path
 
+from ...common.addresses import with_port
 from ...common.wording import listed
 from ...configuration.following import with_followers
 from ...configuration.setups import with_setups
@@ -30,7 +31,7 @@ from ..arguments import Verbs, add_settings
 from ..context import Context
 from ..init.certificates import require_cryptography
 from ..init.site_folder import NAME, SiteFolder
-from ..init.site_plan import BACKUP_KEY, BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan, Project, checked_host, with_port
+from ..init.site_plan import BACKUP_KEY, BODY_LIMIT, RAFT_PORT, STATIC_URL, Plan, Project, checked_host
 
 
 def add(verbs: Verbs) -> None:

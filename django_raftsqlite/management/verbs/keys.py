@@ -13,7 +13,7 @@ from django.db import Error
 
 from ...keys import LARGEST_VALUE, Entry, Namespace, from_json, to_json
 from ..arguments import Verbs, add_database
-from ..context import Context
+from ..context import Context, command_errors
 
 
 def add(verbs: Verbs) -> None:
@@ -54,11 +54,8 @@ def run(context: Context) -> None:
     """Run the action. Raises CommandError: status 1 for a missing key or another version, 2 for anything else."""
     context.check_database()
     options = context.options
-    try:
-        namespace = Namespace(options["namespace"], using=context.alias)
-        _act(namespace, options, context.command.stdout)
-    except (Error, OverflowError, TypeError, ValueError) as error:
-        raise CommandError(str(error), returncode=2) from error
+    with command_errors(Error, OverflowError, TypeError, ValueError, returncode=2):
+        _act(Namespace(options["namespace"], using=context.alias), options, context.command.stdout)
 
 
 def _act(namespace: Namespace, options: Mapping[str, Any], out: OutputWrapper) -> None:

@@ -12,7 +12,7 @@ from django.core.management.base import CommandError
 from ...common.clock import monotonic
 from ...node.status_types import VerificationStatus
 from ..arguments import Verbs, add_database, add_format, add_timeout
-from ..context import Context
+from ..context import Context, command_errors
 from ..text import Found, outcome_of
 
 POLL_SECONDS = 0.2
@@ -31,10 +31,8 @@ def add(verbs: Verbs) -> None:
 
 def run(context: Context) -> None:
     """Order a verification, and show what the members found. The help explains the exit statuses."""
-    try:
+    with command_errors(CommandError, ImproperlyConfigured, returncode=2):
         groups = [group for group in context.groups() if group is context or not group.is_idle()]
-    except (CommandError, ImproperlyConfigured) as error:
-        raise CommandError(str(error), returncode=2) from error
     found: dict[str, Found] = {}
     failures = []
     for group in groups:
