@@ -208,7 +208,7 @@ class Connection:
         """
         self._executor.relaxes_immediate = True
 
-    def begin_always(self) -> None:
+    def _begin_always(self) -> None:
         """Outside autocommit mode, let a savepoint or a change of the schema begin a transaction, as psycopg does."""
         self._executor.begins_always = True
 
