@@ -21,13 +21,14 @@ from ..node.api import NodeConfig
 from ..node.registry import open_node
 from ..sqlite.determinism.connections import open_for_inspection
 from ..sqlite.tables import (
+    LAST_ABORT,
     NO_LINEAGE,
     PREFIX,
     load_archive,
     load_backups,
     load_database,
-    load_last_abort,
     load_left,
+    load_number,
     load_state,
 )
 from .manifest import Manifest
@@ -162,5 +163,5 @@ def owner_of(config: NodeConfig, alias: str) -> Owner:
             empty,
             {name.hex(): Left(last, following.hex()) for name, (last, following) in load_left(connection).items()},
             state.lineage != NO_LINEAGE,
-            range(load_last_abort(connection) + 1, state.applied_index + 1),
+            range(load_number(connection, LAST_ABORT) + 1, state.applied_index + 1),
         )

@@ -192,11 +192,11 @@ class HostedNode(Calls):
             raft,
             self,
             applied=None if suspect is not None else machine.applied_index,
-            applied_term=machine.applied_term,
+            applied_term=machine.state.applied_term,
             facts=self._facts() if raft.listens else None,
             name=str(config.name),
         )
-        self._log_time = LogTime(lambda: machine.time)
+        self._log_time = LogTime(lambda: machine.state.time)
         self._clock_file = ClockFile(config, self._log_time, driver)
         self._health = Health()
         self._member_reports = reports = MemberReports(address, self, driver, self._health, self._measures.clocks)

@@ -27,7 +27,7 @@ from .errors import MalformedEntry
 from .replay.parts import decode_part, decode_parted
 from .replay.restoring import decode_restore
 from .tables import State
-from .text import has_keyword, tokens, traits
+from .text import has_keyword, target_table, traits
 
 REMEMBERED = 10_000
 """The number of recent request ids that are remembered, so that a resent request is not counted twice."""
@@ -160,7 +160,7 @@ class LaterWrites:
         return any(
             traits(each.sql).insert
             and has_keyword(each.sql, "RETURNING")
-            and (tables is None or _table(each.sql) in tables)
+            and (tables is None or target_table(each.sql) in tables)
             for each in transaction.statements
         )
 
@@ -168,18 +168,7 @@ class LaterWrites:
 def _tables_with_other_ids(transaction: LoggedTransaction) -> set[str]:
     """Return the tables in which a transaction adds or deletes rows, judging by its statements."""
     texts = {statement.sql for statement in transaction.statements}
-    return {_table(sql) for sql in texts if traits(sql).verb in {"INSERT", "REPLACE", "DELETE"}}
-
-
-def _table(sql: str) -> str:
-    """Return the table of an INSERT or a DELETE, in lower case."""
-    depth, remaining = 0, tokens(sql)
-    for token in remaining:
-        depth += (token.text == "(") - (token.text == ")")
-        if depth == 0 and token.text.upper() in {"INTO", "FROM"}:
-            names = [each.name.lower() for _, each in zip(range(3), remaining, strict=False)]
-            return names[-1] if names[1:2] == ["."] else "".join(names[:1])
-    return ""
+    return {target_table(sql) for sql in texts if traits(sql).verb in {"INSERT", "REPLACE", "DELETE"}}
 
 
 def _moment(clock: int) -> str:

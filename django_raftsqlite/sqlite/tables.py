@@ -23,6 +23,16 @@ NO_DIGEST = bytes(32)
 BACKUPS_KNOWN = 10_000
 """The maximum number of backups that a database remembers as its own."""
 
+# The keys of numbers in `_raftsqlite_meta`, for :func:`load_number` and :func:`save_number`
+DEFINITIONS = "definitions"
+"""The count of schema changes, which is the same on all nodes."""
+LAST_ABORT = "abort"
+"""The log index of the newest abort that has been applied to this database."""
+LAST_LOAD = "load"
+"""The log index at which a file last replaced the content and the counters."""
+UNLOGGED = "unlogged"
+"""The log index of the latest change that bypassed the log. No replay can rebuild the content up to there."""
+
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS _raftsqlite_state(
     id INTEGER PRIMARY KEY CHECK (id = 1),
@@ -178,13 +188,12 @@ def holds_tables(connection: apsw.Connection) -> bool:
 
 def load_state(connection: apsw.Connection) -> State:
     """Return the committed state."""
-    rows = connection.execute(
+    row = connection.execute(
         "SELECT applied_index, applied_term, lineage, version, last, digest, time,"
         " ifnull((SELECT version FROM _raftsqlite_protocol), 1) FROM _raftsqlite_state"
-    ).fetchall()
-    row: Any = rows[0]
+    ).get
     state = State(*row)
-    state.definitions, state.reference = load_definitions(connection), load_reference(connection)
+    state.definitions, state.reference = load_number(connection, DEFINITIONS), load_reference(connection)
     return state
 
 
@@ -207,8 +216,7 @@ def save_state(connection: apsw.Connection, state: State) -> None:
 
 def read_protocol(connection: apsw.Connection) -> int:
     """Return :attr:`State.protocol` as the connection's transaction, or next statement, sees it."""
-    rows: Any = connection.execute("SELECT version FROM _raftsqlite_protocol").fetchall()
-    return rows[0][0] if rows else 1
+    return connection.execute("SELECT version FROM _raftsqlite_protocol").get or 1
 
 
 def save_protocol(connection: apsw.Connection, protocol: int) -> None:
@@ -216,38 +224,41 @@ def save_protocol(connection: apsw.Connection, protocol: int) -> None:
     connection.execute("INSERT OR REPLACE INTO _raftsqlite_protocol VALUES (1, ?)", (protocol,))
 
 
-def load_definitions(connection: apsw.Connection) -> int:
-    """Return the committed count of schema changes, which is the same on all nodes."""
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'definitions'").fetchall()
-    return int.from_bytes(rows[0][0], "big") if rows else 0
+def _load(connection: apsw.Connection, key: str) -> bytes | None:
+    value: bytes | None = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = ?", (key,)).get
+    return value
 
 
-def save_definitions(connection: apsw.Connection, definitions: int) -> None:
-    """Write the count of schema changes, within the caller's transaction."""
-    value = definitions.to_bytes(8, "big")
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('definitions', ?)", (value,))
+def _save(connection: apsw.Connection, key: str, value: bytes) -> None:
+    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", (key, value))
+
+
+def load_number(connection: apsw.Connection, key: str) -> int:
+    """Load a number from the cluster's metadata table, or return 0 if the key is missing."""
+    return int.from_bytes(_load(connection, key) or b"", "big")
+
+
+def save_number(connection: apsw.Connection, key: str, number: int) -> None:
+    """Write a number to the cluster's metadata table, within the caller's transaction."""
+    _save(connection, key, number.to_bytes(8, "big"))
 
 
 def load_reference(connection: apsw.Connection) -> Reference:
     """Return :attr:`State.reference`."""
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'reference'").fetchall()
-    return Reference(*unpack(rows[0][0])) if rows else Reference()
+    value = _load(connection, "reference")
+    return Reference() if value is None else Reference(*unpack(value))
 
 
 def save_reference(connection: apsw.Connection, reference: Reference) -> None:
     """Write :attr:`State.reference`, within the caller's transaction."""
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('reference', ?)", (pack(reference),))
+    _save(connection, "reference", pack(reference))
 
 
 def load_outcome(connection: apsw.Connection, request: RequestId) -> Outcome | None:
     """Return the committed outcome of a request, or None if no outcome is stored."""
-    rows = connection.execute(
-        "SELECT outcome FROM _raftsqlite_outcome WHERE origin = ? AND sequence = ?", request
-    ).fetchall()
-    if not rows:
-        return None
-    encoded: Any = rows[0][0]
-    return decode_outcome(encoded)
+    query = "SELECT outcome FROM _raftsqlite_outcome WHERE origin = ? AND sequence = ?"
+    encoded = connection.execute(query, request).get
+    return None if encoded is None else decode_outcome(encoded)
 
 
 def load_origins(connection: apsw.Connection) -> dict[bytes, OriginRecord]:
@@ -261,17 +272,13 @@ def load_origins(connection: apsw.Connection) -> dict[bytes, OriginRecord]:
 
 def load_archive(connection: apsw.Connection) -> Archive | None:
     """Return the archive of the cluster's log, or None if no archive has been started."""
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'archive'").fetchall()
-    if not rows:
-        return None
-    value = rows[0][0]
-    return Archive(value[:16], int.from_bytes(value[16:24], "big"), value[24:])
+    value = _load(connection, "archive")
+    return None if value is None else Archive(value[:16], int.from_bytes(value[16:24], "big"), value[24:])
 
 
 def save_archive(connection: apsw.Connection, archive: Archive) -> None:
     """Record the current archive, within the caller's transaction."""
-    value = archive.name + archive.begun.to_bytes(8, "big") + archive.left
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('archive', ?)", (value,))
+    _save(connection, "archive", archive.name + archive.begun.to_bytes(8, "big") + archive.left)
 
 
 def load_left(connection: apsw.Connection) -> dict[bytes, tuple[int, bytes]]:
@@ -290,8 +297,7 @@ def save_left(connection: apsw.Connection, name: bytes, last: int, following: by
 
     The write is part of the caller's transaction.
     """
-    row = f"left {name.hex()}", last.to_bytes(8, "big") + following
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", row)
+    _save(connection, f"left {name.hex()}", last.to_bytes(8, "big") + following)
 
 
 def forget_archive(connection: apsw.Connection) -> None:
@@ -312,38 +318,12 @@ def forget_log(connection: apsw.Connection) -> None:
     )
 
 
-def load_unlogged(connection: apsw.Connection) -> int:
-    """Return the log index of the latest change that bypassed the log, such as replacing the content, or 0 if none.
-
-    The content up to that index cannot be rebuilt by replaying the log.
-    """
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'unlogged'").fetchall()
-    return int.from_bytes(rows[0][0], "big") if rows else 0
-
-
-def save_unlogged(connection: apsw.Connection, index: int) -> None:
-    """Record the log index of the latest change that bypassed the log, within the caller's transaction."""
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('unlogged', ?)", (index.to_bytes(8, "big"),))
-
-
-def load_last_abort(connection: apsw.Connection) -> int:
-    """Return the log index of the newest abort that has been applied to this database, or 0 if there is none."""
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'abort'").fetchall()
-    return int.from_bytes(rows[0][0], "big") if rows else 0
-
-
-def save_last_abort(connection: apsw.Connection, index: int) -> None:
-    """Record the log index of the newest abort, within the caller's transaction."""
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES ('abort', ?)", (index.to_bytes(8, "big"),))
-
-
 def load_database(connection: apsw.Connection) -> bytes | None:
     """Return the database's 16-byte id, or None before the first backup.
 
     The id is that of the first backup, and no restore changes it.
     """
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = 'database'").fetchall()
-    return rows[0][0] if rows else None
+    return _load(connection, "database")
 
 
 def load_backups(connection: apsw.Connection) -> frozenset[bytes]:
@@ -354,7 +334,7 @@ def load_backups(connection: apsw.Connection) -> frozenset[bytes]:
 
 def has_backup(connection: apsw.Connection, name: bytes) -> bool:
     """Return whether the named backup belongs to this database."""
-    return bool(connection.execute("SELECT 1 FROM _raftsqlite_meta WHERE key = ?", (_key(name),)).fetchall())
+    return _load(connection, _key(name)) is not None
 
 
 def save_backup(connection: apsw.Connection, name: bytes, index: int) -> None:
@@ -426,12 +406,9 @@ def read_place(connection: apsw.Connection) -> tuple[Base, int, int]:
 
 def read_time(connection: apsw.Connection) -> int:
     """Return :attr:`State.time` as the connection's next statement sees it."""
-    rows: Any = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()
-    return int(rows[0][0])
+    return int(connection.execute("SELECT time FROM _raftsqlite_state").get)
 
 
 def read_base(connection: apsw.Connection) -> Base:
     """Return the identity of the state that the connection's transaction, or next statement, sees."""
-    rows = connection.execute("SELECT lineage, version, last FROM _raftsqlite_state").fetchall()
-    row: Any = rows[0]
-    return Base(*row)
+    return Base(*connection.execute("SELECT lineage, version, last FROM _raftsqlite_state").get)

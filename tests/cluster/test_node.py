@@ -595,10 +595,10 @@ def test_a_wall_clock_that_jumps_makes_nobody_old(tmp_path: Path, monkeypatch: p
     with cluster(tmp_path, 1) as alone:
         write(alone.nodes[0], "CREATE TABLE t (x)")
         machine = alone.host(0)._applier._machine
-        before, now = machine.time, time.time_ns
+        before, now = machine.state.time, time.time_ns
         monkeypatch.setattr(time, "time_ns", lambda: now() + 3_600 * 10**9)
         write(alone.nodes[0], "INSERT INTO t VALUES (1)")
-        assert 0 <= machine.time - before < 1_800_000
+        assert 0 <= machine.state.time - before < 1_800_000
 
 
 def test_log_time_goes_on_where_nothing_is_written_also_for_who_comes_later(hosted: ProcessNode) -> None:

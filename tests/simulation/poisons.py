@@ -12,7 +12,7 @@ import apsw
 from django_raftsqlite.exceptions import OperationalError
 from django_raftsqlite.raft.storage.abort_records import AbortPhase, AbortRecord
 from django_raftsqlite.sqlite.entry import RequestId
-from django_raftsqlite.sqlite.replay.summary import requests_in
+from django_raftsqlite.sqlite.replay.aborts import requests_in
 
 from .scenario import Fault
 

@@ -259,12 +259,12 @@ def applied_again() -> list[Patch]:
     original, made = StateMachine.apply, RaftDriver.__init__
 
     def apply(self: Any, index: int, term: int, data: bytes) -> Any:
-        real, self._state = self._state, replace(self._state, applied_index=0)
+        real, self.state = self.state, replace(self.state, applied_index=0)
         try:
             return original(self, index, term, data)
         finally:
-            if self._state.applied_index == 0:
-                self._state = real
+            if self.state.applied_index == 0:
+                self.state = real
 
     def init(self: Any, config: Any, listener: Any, **arguments: Any) -> None:
         made(self, config, listener, **{**arguments, "applied": 0})
@@ -748,7 +748,7 @@ def majority_asked() -> list[Patch]:
 
 
 def visible_index_forgotten() -> list[Patch]:
-    return [(Visibility, "_own_index", lambda self: self._machine.visible_index)]
+    return [(Visibility, "_own_index", lambda self: self.machine.visible_index)]
 
 
 def alone_for_ever() -> list[Patch]:

@@ -24,7 +24,7 @@ def test_an_idle_leader_sends_its_copy_at_the_configured_rate():
     with scripted() as cluster:
         for sql in ("CREATE TABLE large (x)", f"INSERT INTO large VALUES (zeroblob({rate * seconds}))"):
             cluster.do(cluster.first, lambda connection, sql=sql: connection.execute(sql).fetchall())
-        cluster.first.host._maintenance._source._rate = rate
+        cluster.first.host._maintenance._source.rate = rate
         began = cluster.world.now
         Aftermath(cluster).return_after_snapshots()
         assert seconds < cluster.world.now - began < 2 * seconds

@@ -24,7 +24,7 @@ from ...backups.taking import scratch_folder
 from ...gateway import gateway
 from ...gateway.connections import serializable
 from ...postgresql.marker import MARKER
-from ...sqlite.replay.restoring import last_load
+from ...sqlite.tables import LAST_LOAD, load_number
 from ...storage import GroupStorage
 from ...storage.history import History, file_fields
 from ...storage.store import clean_name
@@ -122,7 +122,8 @@ def _refuse(cluster: Context, problem: str, names: Sequence[str]) -> None:
 def _may_repeat_ids(states: States, state: State) -> bool:
     """Return whether the cluster may have given an id to another row since a past state."""
     with gateway(states.cluster.alias).reading() as reader:
-        return state.base.archive not in (states.owner.archive, *states.owner.left) or last_load(reader) > state.index
+        is_foreign = state.base.archive not in (states.owner.archive, *states.owner.left)
+        return is_foreign or load_number(reader, LAST_LOAD) > state.index
 
 
 def _listed(rows: Iterable[Row], fields: Iterable[tuple[Row, Any]] = ()) -> list[str]:

@@ -26,10 +26,9 @@ from ...sqlite.errors import Distrust, NodeFault, NotBatchable
 from ...sqlite.file.clean_stop import FileIdentity
 from ...sqlite.file.copying import Layout
 from ...sqlite.free_space import explain, of_disks
-from ...sqlite.replay.aborts import Abort, Cause, RequestFault, Work, aborts_in
+from ...sqlite.replay.aborts import Abort, Cause, RequestFault, Work, aborts_in, requests_in, statements_in
 from ...sqlite.replay.locks import Locks
 from ...sqlite.replay.machine import StateMachine
-from ...sqlite.replay.summary import requests_in, statements_in
 from ...sqlite.tables import Archive, State
 from ..integrity.divergence import Digests
 from ..interfaces import Host, Outcomes
@@ -738,9 +737,9 @@ class Applier:
         while True:
             try:
                 with self._arbiter.apply() as settled:
-                    lineage = self._machine.lineage
+                    lineage = self._machine.state.lineage
                     outcomes = apply(index, term, payload)
-                    if self._machine.lineage != lineage:
+                    if self._machine.state.lineage != lineage:
                         self._arbiter.replaced()
                     settled(outcomes)
                     return outcomes

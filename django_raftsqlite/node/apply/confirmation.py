@@ -7,9 +7,9 @@ from math import inf
 
 from ...common.clock import monotonic
 from ...sqlite.errors import NodeFault
+from ...sqlite.replay.aborts import requests_in
 from ...sqlite.replay.draft import Draft
 from ...sqlite.replay.machine import StateMachine
-from ...sqlite.replay.summary import requests_in
 from .stuck import Stuck
 
 logger = logging.getLogger("django_raftsqlite.node")

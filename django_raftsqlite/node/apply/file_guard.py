@@ -140,7 +140,7 @@ class FileGuard:
         try:
             with self._arbiter.apply():
                 self._file.wal.repair()
-                machine.replacer.adopt(machine.applied_index, machine.applied_term)
+                machine.replacer.adopt(machine.applied_index, machine.state.applied_term)
                 self._arbiter.replaced()
         except apsw.BusyError:  # the program still has the write lock, and the next check finds its commit again
             return not self._applier.closing

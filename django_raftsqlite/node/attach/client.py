@@ -98,10 +98,9 @@ class AttachedNode:
         try:
             message = ["execute", *wire.encode_request(request), timeout]
             request.sent = True
-            outcome = decode_outcome(self._converse(sock, message, timeout))
+            return decode_outcome(self._converse(sock, message, timeout))
         finally:
             self._return_socket(sock)
-        return outcome
 
     def begin(
         self,
@@ -127,20 +126,16 @@ class AttachedNode:
         return session
 
     def change_members(self, verb: str, address: str, *, learner: bool, timeout: float) -> str:
-        done: str = self._call(["members", verb, address, learner, timeout], timeout)
-        return done
+        return cast("str", self._call(["members", verb, address, learner, timeout], timeout))
 
     def status(self) -> NodeStatus:
-        status: NodeStatus = self._call(["status"], self.config.timeout)
-        return status
+        return cast("NodeStatus", self._call(["status"], self.config.timeout))
 
     def availability(self) -> Availability:
-        availability: Availability = self._call(["availability"], self.config.timeout)
-        return availability
+        return cast("Availability", self._call(["availability"], self.config.timeout))
 
     def figures(self) -> dict[str, Any]:
-        metrics: dict[str, Any] = self._call(["figures"], self.config.timeout)
-        return metrics
+        return cast("dict[str, Any]", self._call(["figures"], self.config.timeout))
 
     def kept_waiting(self, transaction: str, request: bytes) -> float:
         return float(self._call(["kept_waiting", transaction, request], CLOSE_TIMEOUT_SECONDS))
@@ -188,17 +183,14 @@ class AttachedNode:
             with contextlib.suppress(wire.Closed):  # A busy host answers and closes without reading.
                 wire.send(sock, ["hello", wire.PROTOCOL, __version__, self._pid])
             answer = wire.receive(sock, monotonic() + CONNECT_TIMEOUT_SECONDS)
-        except (wire.Closed, InternalTimeoutError) as error:
+            if answer[0] != "ok":
+                raise wire.decode_error(answer)
+        except BaseException as error:
             sock.close()
+            if not isinstance(error, wire.Closed | InternalTimeoutError):
+                raise
             raise self._gone(error) from error
-        except BaseException:
-            sock.close()
-            raise
-        if answer[0] != "ok":
-            sock.close()
-            raise wire.decode_error(answer)
-        pid: int = answer[1]
-        return pid
+        return int(answer[1])
 
     def _call(self, message: list[Any], timeout: float) -> Any:
         sock = self._borrow_socket()
@@ -310,7 +302,7 @@ class AttachedSession:
     def __init__(self, node: AttachedNode, sock: socket.socket, base: Base, claim: bytes, meets_locks: bool) -> None:
         self._node = node
         self._socket: socket.socket | None = sock
-        self._in_transaction = True
+        self.in_transaction = True
         self.base = base
         self.claim = claim
         self.meets_locks = meets_locks
@@ -323,13 +315,13 @@ class AttachedSession:
 
     def repeat(self, commands: Sequence[Command]) -> list[Result | StatementError]:
         message = ["run", [*map(encode_command, commands)]]
-        results, self._in_transaction = self._converse(message, None)
+        results, self.in_transaction = self._converse(message, None)
         return [wire.decode_ran(result) for result in results]
 
     def resume(self) -> None:
         timeout = self._node.config.timeout
         self.base = Base(*self._converse(["resume"], timeout))
-        self._in_transaction = True
+        self.in_transaction = True
 
     def allow(self, timeouts: LockTimeouts) -> None:
         self._converse(["allow", timeouts], self._node.config.timeout)
@@ -337,15 +329,11 @@ class AttachedSession:
     def yield_lock(self) -> Urgency:
         return Urgency(self._converse(["step_aside"], self._node.config.timeout))
 
-    @property
-    def in_transaction(self) -> bool:
-        return self._in_transaction
-
     def seal(self) -> None:
         error = self._converse(["seal"], self._node.config.timeout)
         if error is not None:
             raise wire.decode_error(error)
-        self._in_transaction = False
+        self.in_transaction = False
 
     def commit(self, request: Request, *, timeout: float) -> Outcome:
         message = ["commit", *wire.encode_request(request), timeout]
@@ -355,13 +343,13 @@ class AttachedSession:
         except BaseException as failure:
             if is_interruption(failure):
                 self._disconnect()
-            self._in_transaction = False
+            self.in_transaction = False
             self._release()
             raise
         if error is not None:  # After a foreign key violation or Moved, the host has not sent the request.
             request.sent = before
             raise wire.decode_error(error)
-        self._in_transaction = False
+        self.in_transaction = False
         self._release()
         return decode_outcome(outcome)
 

@@ -69,6 +69,7 @@ TruncateRequest = Callable[[Truncation | Exception], object]
 """A request to truncate the log now, in the form of a callback that receives the result or the error."""
 
 
+@dataclass(eq=False, repr=False)
 class Compaction:
     """The task that truncates the Raft log to about ``entries`` entries and ``size`` bytes.
 
@@ -84,15 +85,14 @@ class Compaction:
     exceeds FAR times ``disk_limit``, even protected entries are truncated. Loop thread.
     """
 
-    def __init__(
-        self, log: RaftDriver, *, entries: int, size: int, worker: Worker, applier: Applier, maintenance: Maintenance
-    ) -> None:
-        self._worker = worker
-        self._applier = applier
-        self._maintenance = maintenance
-        self._log = log
-        self._entries = entries
-        self._size = size
+    log: RaftDriver
+    entries: int
+    size: int
+    worker: Worker
+    applier: Applier
+    maintenance: Maintenance
+
+    def __post_init__(self) -> None:
         self._problem = ""
         self._next = self._truncated_at = monotonic()
         self._busy = False
@@ -121,30 +121,30 @@ class Compaction:
         if self._requests:
             requests, self._requests = self._requests, []
             self._busy = True
-            self._worker.run(self._applier.sync, lambda result: self._grant(requests, view.first_index, result))
+            self.worker.run(self.applier.sync, lambda result: self._grant(requests, view.first_index, result))
             return
         if now < self._next:
             return
-        limit = min(self._size, self.disk_limit)
-        self._next = now + (CHECK_INTERVAL_SECONDS if limit == self._size else TIGHT_TICK_SECONDS)
+        limit = min(self.size, self.disk_limit)
+        self._next = now + (CHECK_INTERVAL_SECONDS if limit == self.size else TIGHT_TICK_SECONDS)
         slack = SLACK_FACTOR if now - self._truncated_at < TRUNCATE_INTERVAL_SECONDS else 1.0
-        count, size = view.last_index - view.first_index, self._log.log_bytes
-        if self._log.must_truncate and view.commit_index > view.first_index:
+        count, size = view.last_index - view.first_index, self.log.log_bytes
+        if self.log.must_truncate and view.commit_index > view.first_index:
             self._busy = True
-            self._worker.run(self._applier.sync, lambda result: self._synced(view.commit_index, result))
+            self.worker.run(self.applier.sync, lambda result: self._synced(view.commit_index, result))
             return
-        if count <= slack * self._entries and size <= slack * limit:
+        if count <= slack * self.entries and size <= slack * limit:
             return
-        index = view.last_index - self._entries
+        index = view.last_index - self.entries
         if size > limit:
-            index = max(index, self._log.index_beyond(size - limit))
-        for hold in self._maintenance.held():
-            if hold.index >= view.first_index and size <= min(FAR * self._size + hold.worth, FAR * self.disk_limit):
+            index = max(index, self.log.index_beyond(size - limit))
+        for hold in self.maintenance.held():
+            if hold.index >= view.first_index and size <= min(FAR * self.size + hold.worth, FAR * self.disk_limit):
                 index = min(index, hold.index)
         if index <= view.first_index:
             return
         self._busy = True
-        self._worker.run(self._applier.sync, lambda result: self._synced(index, result))
+        self.worker.run(self.applier.sync, lambda result: self._synced(index, result))
 
     def _grant(self, requests: list[TruncateRequest], first_index: int, result: int | Exception) -> None:
         outcome: Truncation | Exception
@@ -153,7 +153,7 @@ class Compaction:
             self._synced(0, result)
         else:
             # Collect the holds only now, since the sync may have taken a long time.
-            held = [hold.index for hold in self._maintenance.held() if hold.index >= first_index]
+            held = [hold.index for hold in self.maintenance.held() if hold.index >= first_index]
             outcome = Truncation(result, max(first_index, min([result, *held])))
             self._synced(outcome.first_index, result)
         for request in requests:
@@ -174,4 +174,4 @@ class Compaction:
             return
         self._problem = ""
         self._truncated_at, self.synced = monotonic(), result
-        self._log.compact(min(index, result))
+        self.log.compact(min(index, result))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from .suspect_comparison import SuspectComparison
 logger = logging.getLogger("django_raftsqlite.node")
 
 
+@dataclass(eq=False, repr=False)
 class Maintenance(NodePart):
     """The part of a node that truncates the log, and sends and receives snapshots. A worker thread does the disk I/O.
 
@@ -41,25 +43,17 @@ class Maintenance(NodePart):
 
     prefix = "node.snapshot_"
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        host: Host,
-        driver: RaftDriver,
-        member_reports: MemberReports,
-        applier: Applier,
-        *,
-        leader: Leader,
-        file_health: FileHealth,
-        archiver: Archiver | None,
-    ) -> None:
-        self._config = config
-        self._host = host
-        self._member_reports = member_reports
-        self._file_health = file_health
-        self._driver = driver
-        self._applier = applier
-        self._archiver = archiver
+    config: NodeConfig
+    host: Host
+    driver: RaftDriver
+    member_reports: MemberReports
+    applier: Applier
+    leader: Leader
+    file_health: FileHealth
+    archiver: Archiver | None
+
+    def __post_init__(self) -> None:
+        config, driver, applier = self.config, self.driver, self.applier
         self._broken = False
         self.worker = worker = Worker(f"raftsqlite-maintenance {config.name.name}", driver)
         self.compaction = Compaction(
@@ -76,7 +70,7 @@ class Maintenance(NodePart):
             worker=worker,
             driver=driver,
             applier=applier,
-            leader=leader,
+            leader=self.leader,
             maintenance=self,
         )
         self._target = SnapshotTarget(
@@ -84,11 +78,11 @@ class Maintenance(NodePart):
             mode=config.mode,
             layout=applier.layout,
             worker=worker,
-            host=host,
+            host=self.host,
             driver=driver,
             maintenance=self,
         )
-        self.comparison = SuspectComparison(config, driver, applier, file_health, self)
+        self.comparison = SuspectComparison(config, driver, applier, self.file_health, self)
 
     def start(self) -> None:
         """Start the worker thread."""
@@ -119,18 +113,18 @@ class Maintenance(NodePart):
             logger.exception("the Raft log is no longer being truncated, and no copies of the database are sent")
 
     def _tick(self, view: RaftView) -> None:
-        if self._file_health.suspect is None:
+        if self.file_health.suspect is None:
             self.compaction.tick(view)
-            self._source.tick(view, self._member_reports.recent())
+            self._source.tick(view, self.member_reports.recent())
         else:
             self._source.drop()
         self._target.tick(view)
-        self.comparison.tick(view, self._member_reports.recent())
+        self.comparison.tick(view, self.member_reports.recent())
 
     def on_message(self, peer: str, message: SnapshotMessage) -> None:
         match message["type"]:
             case "node.snapshot_offer":
-                self._target.on_offer(peer, message, self._driver.view)
+                self._target.on_offer(peer, message, self.driver.view)
             case "node.snapshot_want":
                 self._source.on_want(peer, message)
             case "node.snapshot_part":
@@ -155,7 +149,7 @@ class Maintenance(NodePart):
             "log": {
                 "first_index": view.first_index,
                 "entries": max(view.last_index - view.first_index + 1, 0),
-                "bytes": self._driver.log_bytes,
+                "bytes": self.driver.log_bytes,
                 "synced_index": self.compaction.synced,
                 "synced_ago": None if ago is None else round(ago, 3),
             },
@@ -176,9 +170,9 @@ class Maintenance(NodePart):
         after installing a snapshot.
         """
         held = [self._source.needed] if self._source.needed is not None else []
-        if self._archiver is not None:
-            held.append(self._archiver.hold(self._driver.view))
-        for report in self._member_reports.recent().values():
+        if self.archiver is not None:
+            held.append(self.archiver.hold(self.driver.view))
+        for report in self.member_reports.recent().values():
             receiving = report.get("receiving")
             if receiving is not None:
                 held.append(Hold(int(receiving["index"]), int(receiving["size"])))
@@ -188,15 +182,15 @@ class Maintenance(NodePart):
 
     def make_copy(self, path: Path, go_on: Callable[[], object]) -> Copied:
         """Copy the database for other members. ``go_on`` may raise to cancel the copy. Worker thread."""
-        resyncs = self._applier.guard.resyncs
-        copied = copy_database(self._config.name, path, self._config.mode, go_on)
-        self._applier.guard.confirm(go_on, resyncs=resyncs)
+        resyncs = self.applier.guard.resyncs
+        copied = copy_database(self.config.name, path, self.config.mode, go_on)
+        self.applier.guard.confirm(go_on, resyncs=resyncs)
         return copied
 
     @property
     def useful_from(self) -> int:
         """The lowest log index that a snapshot must have reached for this node to install it."""
-        return max(self._driver.installable_from, self._file_health.min_index)
+        return max(self.driver.installable_from, self.file_health.min_index)
 
     def install(
         self, copy: Path, index: int, term: int, members: bytes, done: Callable[[Exception | None], None]
@@ -206,7 +200,7 @@ class Maintenance(NodePart):
         ``done`` is called with None on success, or else with the error. The error is Stopped if the copy is no longer
         needed.
         """
-        resync = self._driver.halted
+        resync = self.driver.halted
         try:
             found = inspect_copy(copy)
         except apsw.Error as error:
@@ -216,17 +210,17 @@ class Maintenance(NodePart):
         if (found.index, found.term) != (index, term):
             done(NodeFault(f"the copy is at log index {found.index}, term {found.term}, not at {index}, term {term}"))
             return
-        if index < self._file_health.min_index or not self._driver.begin_install(index, term, members):
+        if index < self.file_health.min_index or not self.driver.begin_install(index, term, members):
             done(Stopped())
             return
 
         def finished(error: Exception | None) -> None:
             if error is None:
-                self._driver.installed(index, term)
-                self._target.layout = self._applier.layout
-                self._host.on_installed(resync)
+                self.driver.installed(index, term)
+                self._target.layout = self.applier.layout
+                self.host.on_installed(resync)
             else:
-                self._driver.install_failed()
+                self.driver.install_failed()
             done(error)
 
-        self._applier.installer.install(copy, index, lambda error: self._driver.call(finished, error), resync=resync)
+        self.applier.installer.install(copy, index, lambda error: self.driver.call(finished, error), resync=resync)

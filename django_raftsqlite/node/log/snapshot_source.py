@@ -85,6 +85,7 @@ class SnapshotReceiver:
     sent_up_to: int = 0
 
 
+@dataclass(eq=False, repr=False)
 class SnapshotSource:
     """The sender of snapshots: one copy serves all members, at a total of at most ``rate`` bytes per second.
 
@@ -104,24 +105,16 @@ class SnapshotSource:
     Loop thread; ``worker`` does the slow work.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        *,
-        rate: int,
-        worker: Worker,
-        driver: RaftDriver,
-        applier: Applier,
-        leader: Leader,
-        maintenance: Maintenance,
-    ) -> None:
-        self._driver = driver
-        self._applier = applier
-        self._leader = leader
-        self._maintenance = maintenance
-        self._path = folder / NAME
-        self._rate = rate
-        self._worker = worker
+    folder: Path
+    rate: int
+    worker: Worker
+    driver: RaftDriver
+    applier: Applier
+    leader: Leader
+    maintenance: Maintenance
+
+    def __post_init__(self) -> None:
+        self._path = self.folder / NAME
         self._advanced = float("-inf")
         self._copy: Copy | None = None
         self._making: Hold | None = None
@@ -179,7 +172,7 @@ class SnapshotSource:
         lacking = (view.behind | wanted.keys()) & view.connected if view.role == "leader" else frozenset()
         self._receivers = {peer: self._receivers.get(peer) or SnapshotReceiver(now) for peer in lacking}
         # A member that requests an index which no copy can have yet must not delay the other members.
-        newest = self._applier.applied.index if self._applier.stuck is None else self._applier.state.at
+        newest = self.applier.applied.index if self.applier.stuck is None else self.applier.state.at
         due = [
             peer
             for peer in lacking
@@ -189,34 +182,36 @@ class SnapshotSource:
         least = max([view.first_index, *(wanted[peer] for peer in due if peer in wanted)])
         if copy is not None:
             copy.takers -= {
-                peer for peer in copy.takers if peer not in lacking and self._has(copy, reports.get(peer))
+                peer
+                for peer in (copy.takers & reports.keys()) - lacking
+                if (reports[peer].get("receiving") or {}).get("index") != copy.copied.index  # no longer receiving it
             }
             taken = copy.requested and not copy.takers and not lacking
             of_no_use = bool(due) and copy.copied.index < least
         if copy is not None and (of_no_use or now - copy.used > (KEEP_TAKEN_SECONDS if taken else KEEP_SECONDS)):
             if not copy.requested:
                 self._later(now)
-            self._drop(copy)
+            self.drop()
             copy = None
         if copy is None:
-            if due and self._making is None and now >= self._not_before and self._applier.applied.index >= least:
-                if self._applier.state.at >= least:
+            if due and self._making is None and now >= self._not_before and self.applier.applied.index >= least:
+                if self.applier.state.at >= least:
                     self._begin(least, due, reports)
                 elif now - self._advanced >= OFFER_INTERVAL_SECONDS:
                     self._advanced = now
-                    self._leader.expire_parts()  # any entry would do
+                    self.leader.expire_parts()  # any entry would do
             return
         for peer in due:
             receiver = self._receivers[peer]
             if now - receiver.offered >= OFFER_INTERVAL_SECONDS:
                 receiver.offered = now
-                self._driver.send(peer, self._offer(copy))
+                self.driver.send(peer, self._offer(copy))
 
     def on_want(self, peer: str, message: SnapshotRequest) -> None:
         """Handle a member's request for a piece of the copy."""
         copy = self._copy
         if copy is None or message["id"] != copy.id:
-            self._driver.send(peer, SnapshotGone(type="node.snapshot_gone", id=message["id"]))
+            self.driver.send(peer, SnapshotGone(type="node.snapshot_gone", id=message["id"]))
             return
         offset, length = int(message["offset"]), int(message["length"])
         if not (0 <= offset < copy.copied.size and 0 < length <= LARGEST_PART):
@@ -228,8 +223,13 @@ class SnapshotSource:
 
     def drop(self) -> None:
         """Discard the current copy, if any, so that no more pieces are sent."""
-        if self._copy is not None:
-            self._drop(self._copy)
+        copy, self._copy = self._copy, None
+        if copy is not None:
+            self._receivers.clear()
+            self._wanted.clear()
+            self._path.unlink(missing_ok=True)
+            # Close on the worker, after the reads that are already queued.
+            self.worker.run(lambda: os.close(copy.descriptor), lambda _: None)
 
     # Helpers ----------------------------------------------------------------------------------------------
 
@@ -241,15 +241,15 @@ class SnapshotSource:
         in_progress = (reports.get(peer, {}).get("receiving") or {} for peer in due)
         if all(receiving.get("index", 0) >= least for receiving in in_progress):
             return
-        self._making = Hold(self._applier.applied.index)
+        self._making = Hold(self.applier.applied.index)
         began = monotonic()
 
         def make() -> Copy:
             self._path.unlink(missing_ok=True)
-            copied = self._maintenance.make_copy(self._path, self._worker.check_stopping)
+            copied = self.maintenance.make_copy(self._path, self.worker.check_stopping)
             descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                return Copy(digest_of(descriptor, self._worker.check_stopping), copied, descriptor, 0.0)
+                return Copy(digest_of(descriptor, self.worker.check_stopping), copied, descriptor, 0.0)
             except BaseException:
                 os.close(descriptor)
                 raise
@@ -273,27 +273,11 @@ class SnapshotSource:
                 self.problem = f"no copy of the database can be made for members that need one: {result}"
                 logger.error("%s", self.problem)
 
-        self._worker.run(make, made)
-
-    @staticmethod
-    def _has(copy: Copy, report: MemberReport | None) -> bool:
-        """Return whether a member's report shows that the member is no longer receiving ``copy``."""
-        if report is None:
-            return False
-        receiving = report.get("receiving")
-        return receiving is None or receiving["index"] != copy.copied.index
+        self.worker.run(make, made)
 
     def _later(self, now: float) -> None:
         self._not_before = now + self._retry
         self._retry = min(2 * self._retry, MAX_RETRY_SECONDS)
-
-    def _drop(self, copy: Copy) -> None:
-        self._copy = None
-        self._receivers.clear()
-        self._wanted.clear()
-        self._path.unlink(missing_ok=True)
-        # Close on the worker, after the reads that are already queued.
-        self._worker.run(lambda: os.close(copy.descriptor), lambda _: None)
 
     def _offer(self, copy: Copy) -> SnapshotOffer:
         copied = copy.copied
@@ -305,14 +289,14 @@ class SnapshotSource:
             size=copied.size,
             page_size=copied.layout.page_size,
             encoding=copied.layout.encoding,
-            members=self._driver.members_at(copied.index),
-            terms=self._driver.terms_at(copied.index),
+            members=self.driver.members_at(copied.index),
+            terms=self.driver.terms_at(copied.index),
         )
 
     def _serve(self) -> None:
         now = monotonic()
-        most = max(self._rate / 10, LARGEST_PART)
-        self._tokens = min(self._tokens + (now - self._refilled) * self._rate, most)
+        most = max(self.rate / 10, LARGEST_PART)
+        self._tokens = min(self._tokens + (now - self._refilled) * self.rate, most)
         self._refilled = now
         copy = self._copy
         while copy is not None and self._wanted and self._tokens >= self._wanted[0][2]:
@@ -325,8 +309,8 @@ class SnapshotSource:
             if isinstance(data, Exception):
                 logger.error("the copy of the database cannot be read: %s", data)
                 if self._copy is copy:
-                    self._drop(copy)
-            elif self._driver.send(
+                    self.drop()
+            elif self.driver.send(
                 peer, SnapshotChunk(type="node.snapshot_part", id=copy.id, offset=offset, data=data)
             ):
                 self.sent_bytes += len(data)
@@ -334,7 +318,7 @@ class SnapshotSource:
                 if receiver is not None:
                     receiver.sent_up_to = max(receiver.sent_up_to, offset + len(data))
 
-        self._worker.run(lambda: os.pread(copy.descriptor, length, offset), done)
+        self.worker.run(lambda: os.pread(copy.descriptor, length, offset), done)
 
 
 def digest_of(descriptor: int, go_on: Callable[[], object]) -> bytes:

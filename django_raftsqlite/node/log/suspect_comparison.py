@@ -6,6 +6,7 @@ import logging
 import shutil
 from collections.abc import Mapping
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
@@ -35,6 +36,7 @@ RETRY_SECONDS = 60.0
 ENTRY_BYTES = 1024 * 1024
 
 
+@dataclass(eq=False, repr=False)
 class SuspectComparison:
     """Compares the files of suspect members, and has this member's installed if a majority has the same content.
 
@@ -43,35 +45,32 @@ class SuspectComparison:
     last state that this member trusted. Loop thread, except for the work on the copy.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        driver: RaftDriver,
-        applier: Applier,
-        file_health: FileHealth,
-        maintenance: Maintenance,
-    ) -> None:
-        self._config, self._driver, self._applier = config, driver, applier
-        self._file_health, self._maintenance = file_health, maintenance
-        self._copy = config.folder / "compared.sqlite3"
+    config: NodeConfig
+    driver: RaftDriver
+    applier: Applier
+    file_health: FileHealth
+    maintenance: Maintenance
+
+    def __post_init__(self) -> None:
+        self._copy = self.config.folder / "compared.sqlite3"
         self._next = 0.0
         self.result: tuple[int, bytes] | None = None
         self._discard()
 
     def tick(self, view: RaftView, heard: Mapping[str, MemberReport]) -> None:
         """Make, compare or discard the copy."""
-        if monotonic() < self._next or not (self.result or self._file_health.suspect):
+        if monotonic() < self._next or not (self.result or self.file_health.suspect):
             return
-        address, members = self._config.address, view.members
+        address, members = self.config.address, view.members
         wants = {peer: report.get("wants") for peer, report in heard.items() if report.get("suspect")}
         wants[address] = (
-            self._maintenance.useful_from if self._file_health.wants_copy() and self._driver.halted else None
+            self.maintenance.useful_from if self.file_health.wants_copy() and self.driver.halted else None
         )
-        index = max(self._driver.newest_payload, *(wants.get(each) or inf for each in {address, *members.by_address}))
+        index = max(self.driver.newest_payload, *(wants.get(each) or inf for each in {address, *members.by_address}))
         if self.result is None:
             if index <= view.commit_index:
                 self._next = inf
-                self._maintenance.worker.run(partial(self._hash_at, int(index)), self._done)
+                self.maintenance.worker.run(partial(self._hash_at, int(index)), self._done)
         elif self.result[0] != index:
             self._done(None)
         else:
@@ -81,27 +80,27 @@ class SuspectComparison:
                 self._install(self.result[0])
 
     def _install(self, index: int) -> None:
-        logger.warning("node %s: all members are suspect, and a majority has its content", self._config.address)
-        driver, self._next = self._driver, inf
+        logger.warning("node %s: all members are suspect, and a majority has its content", self.config.address)
+        driver, self._next = self.driver, inf
         driver.note_unlogged(index)  # the same edit may have been made everywhere
         members = driver.members_at(index) + driver.terms_at(index)
-        self._maintenance.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
+        self.maintenance.install(self._copy, index, driver.entries(index, index, 0)[0][1], members, self._done)
 
     def _done(self, result: tuple[int, bytes] | Exception | None) -> None:
         self._next, self.result = 0.0, result if isinstance(result, tuple) else None
         if self.result is None:
-            self._maintenance.worker.run(self._discard, lambda _: None)
+            self.maintenance.worker.run(self._discard, lambda _: None)
         if isinstance(result, Exception) and not isinstance(result, Stopped):
             self._next = monotonic() + RETRY_SECONDS
-            logger.error("all members are suspect, and %s cannot be used: %s", self._config.name, result)
+            logger.error("all members are suspect, and %s cannot be used: %s", self.config.name, result)
 
     def _discard(self) -> None:
-        for path in self._config.folder.glob(f"{self._copy.name}*"):
+        for path in self.config.folder.glob(f"{self._copy.name}*"):
             path.unlink()
 
     def _hash_at(self, index: int) -> tuple[int, bytes]:
-        config, raft, go_on, trusted = self._config, self._driver, self._go_on, self._file_health.mark.digest
-        if call_and_wait(self._applier.call, self._applier.guard.is_overwritten, go_on):  # so ignore the WAL
+        config, raft, go_on, trusted = self.config, self.driver, self._go_on, self.file_health.mark.digest
+        if call_and_wait(self.applier.call, self.applier.guard.is_overwritten, go_on):  # so ignore the WAL
             need_space(config.folder, config.name.stat().st_size)
             shutil.copy(config.name, self._copy)
         else:
@@ -110,11 +109,11 @@ class SuspectComparison:
             following, passed = machine.applied_index + 1, trusted in (None, machine.digest.hex())
             while entries := call_and_wait(raft.call, partial(raft.entries, following, index, ENTRY_BYTES), go_on):
                 for at, term, payload in entries:
-                    verdict = self._applier.verdicts.get(at)
+                    verdict = self.applier.verdicts.get(at)
                     if at != following or (verdict and verdict.held):
                         raise NodeFault(f"the log cannot supply entry {following}")
                     aborts = aborts_in((each.index, each.payload) for each in verdict.carried) if verdict else None
-                    machine.apply(at, term, payload or encode_entry(Entry(machine.time, ())), aborts=aborts)
+                    machine.apply(at, term, payload or encode_entry(Entry(machine.state.time, ())), aborts=aborts)
                     following, passed = at + 1, passed or trusted == machine.digest.hex()
             content = hash_content(machine.file.connection, go_on)
             if content.problem or content.at != index or not passed or not machine.file.empty_wal(lambda: False):
@@ -122,5 +121,5 @@ class SuspectComparison:
         return index, content.digest
 
     def _go_on(self) -> None:
-        if self._maintenance.worker.stopping or self._file_health.suspect is None:
+        if self.maintenance.worker.stopping or self.file_health.suspect is None:
             raise Stopped

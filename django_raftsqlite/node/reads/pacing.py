@@ -6,6 +6,7 @@ Once one member has committed an entry, current reads on all others wait for it.
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 
 from ...common.clock import monotonic
 from ...raft.driver import RaftDriver
@@ -20,6 +21,7 @@ MAX_DELAY_SECONDS = 10.0
 POLL_SECONDS = 0.01
 
 
+@dataclass(eq=False, repr=False)
 class CommitPacing:
     """The delay of a COMMIT while other voters still apply its entry, for at most as long as the entry took here.
 
@@ -27,29 +29,28 @@ class CommitPacing:
     executed up to its COMMIT.
     """
 
-    def __init__(self, driver: RaftDriver, applier: Applier, reports: MemberReports, visibility: Visibility) -> None:
-        self._driver = driver
-        self._applier = applier
-        self._reports = reports
-        self._visibility = visibility
-        self.prepared = 0
+    driver: RaftDriver
+    applier: Applier
+    reports: MemberReports
+    visibility: Visibility
+    prepared: int = 0
 
     def wait(self) -> None:
         """Return when the entry that is being applied should be committed."""
-        entry = self._applier.applying()
-        if entry is None or entry.seconds < LONG_SECONDS or not self._driver.view.members.read_lease_ms:
+        entry = self.applier.applying()
+        if entry is None or entry.seconds < LONG_SECONDS or not self.driver.view.members.read_lease_ms:
             return
         self.prepared = entry.index
-        self._driver.call(self._reports.announce)
+        self.driver.call(self.reports.announce)
         deadline = monotonic() + min(entry.seconds, MAX_DELAY_SECONDS)
-        while monotonic() < deadline and not self._applier.closing and self._spares_reads(entry.index):
+        while monotonic() < deadline and not self.applier.closing and self._spares_reads(entry.index):
             time.sleep(POLL_SECONDS)
 
     def _spares_reads(self, index: int) -> bool:
         """Return whether some voter is still executing the entry, and its reads can pass that entry meanwhile."""
-        voters = self._driver.view.members.voters
-        return self._visibility.may_pass(index) and any(
+        voters = self.driver.view.members.voters
+        return self.visibility.may_pass(index) and any(
             entry.get("index") == index != report.get("prepared")
-            for peer, report in self._reports.recent().items()
+            for peer, report in self.reports.recent().items()
             if peer in voters and (entry := report.get("applying"))
         )

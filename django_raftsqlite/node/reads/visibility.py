@@ -37,6 +37,7 @@ class _Round:
     next_wanted: bool = False
 
 
+@dataclass(eq=False, repr=False)
 class Visibility(NodePart):
     """The part that reports this node's visible index, and collects the other members' for reads that wait.
 
@@ -46,25 +47,16 @@ class Visibility(NodePart):
 
     prefix = "node.visible"
 
-    def __init__(
-        self,
-        host: Host,
-        driver: RaftDriver,
-        machine: StateMachine,
-        applier: Applier,
-        *,
-        note: FileNote,
-        page: PageWriter,
-        member_reports: MemberReports,
-    ) -> None:
-        self._host = host
-        self._driver = driver
-        self._machine = machine
-        self._applier = applier
-        self._applied = applier.applied
-        self._note = note
-        self._page = page
-        self._member_reports = member_reports
+    host: Host
+    driver: RaftDriver
+    machine: StateMachine
+    applier: Applier
+    note: FileNote
+    page: PageWriter
+    member_reports: MemberReports
+
+    def __post_init__(self) -> None:
+        self._applied = self.applier.applied
         # A member may still answer this node's previous host, so the numbers of the rounds must not start again.
         self._number = int(monotonic() * 1_000_000)
         self._round: _Round | None = None
@@ -81,7 +73,7 @@ class Visibility(NodePart):
         def is_current() -> bool:
             number, highest = self._result
             # The machine's index is ahead of the published one during the checkpoint that follows a large write.
-            return self._applied.index >= committed or (number > earlier and self._machine.applied_index >= highest)
+            return self._applied.index >= committed or (number > earlier and self.machine.applied_index >= highest)
 
         def remaining() -> float:
             return min(left(), ask_at - monotonic())
@@ -93,7 +85,7 @@ class Visibility(NodePart):
                 self._stalled = self._applied.index, monotonic()
             ask_at = self._stalled[1] + STALL_SECONDS
             if monotonic() >= ask_at:
-                self._driver.call(self._ask)
+                self.driver.call(self._ask)
                 ask_at = monotonic() + STALL_SECONDS  # an answer may be lost, or name a COMMIT that then fails
             if self._applied.wait_for(is_current, remaining):
                 break
@@ -101,30 +93,30 @@ class Visibility(NodePart):
 
     def may_pass(self, index: float) -> bool:
         """Return whether all members can be asked, and none has reported that it applied the entry ``index``."""
-        view, reports = self._host.view, self._member_reports.latest
+        view, reports = self.host.view, self.member_reports.latest
         return all(
             peer in view.connected and reports.get(peer, {}).get("applied", 0) < index
-            for peer in view.members.by_address.keys() - {self._driver.config.address}
+            for peer in view.members.by_address.keys() - {self.driver.config.address}
         )
 
     def _own_index(self) -> float:
         """Return this node's visible index, or infinity if it is unknown."""
-        if self._applier.guard.halted or self._driver.halted or self._driver.view.role == "failed":
+        if self.applier.guard.halted or self.driver.halted or self.driver.view.role == "failed":
             return inf
         # A file that lost writes in a power failure, or was replaced, may have shown any entry that the log then had.
-        lost = 0 if self._note.complete else self._driver.found_index
-        return max(self._machine.visible_index, lost, self._driver.replaced_index)
+        lost = 0 if self.note.complete else self.driver.found_index
+        return max(self.machine.visible_index, lost, self.driver.replaced_index)
 
     def _settled_members(self) -> Members | None:
         """Return the members, or None if a node that they do not name may have seen entries that this one lacks.
 
         A removed member has no write that follows its removal: it is sent none, and as the leader it proposes none.
         """
-        view = self._driver.view
+        view = self.driver.view
         members = view.members
         is_applied = members.index <= min(view.commit_index, self._applied.index)
         ids = {member.id for member in members}
-        return members if is_applied and all(ids) and self._driver.member_id in ids else None
+        return members if is_applied and all(ids) and self.driver.member_id in ids else None
 
     def _ask(self) -> None:
         if self._round is not None and monotonic() < self._round.deadline:
@@ -134,16 +126,16 @@ class Visibility(NodePart):
         if members is None or not self.may_pass(inf):
             return
         self._number += 1  # before this node's own answer, which must not precede a read that relies on it either
-        others = [member for member in members if member.id != self._driver.member_id]
+        others = [member for member in members if member.id != self.driver.member_id]
         deadline = monotonic() + ROUND_TIMEOUT_SECONDS
         self._round = _Round(members, {member.id for member in others}, self._own_index(), deadline)
         for member in others:
-            self._driver.send(member.address, VisibleRequest(type="node.visible_wanted", number=self._number))
+            self.driver.send(member.address, VisibleRequest(type="node.visible_wanted", number=self._number))
         self._finish_if_complete(self._round)
 
     def on_message(self, peer: str, message: VisibleRequest | VisibleAnswer) -> None:
         """Handle a request for the visible index, or an answer. Raises KeyError or TypeError if it is malformed."""
-        driver, current = self._driver, self._round
+        driver, current = self.driver, self._round
         if message["type"] == "node.visible_wanted":
             number, members, own = message["number"], driver.view.members.index, self._own_index()
             driver.send(
@@ -168,10 +160,10 @@ class Visibility(NodePart):
 
     def tick(self, _tick: Tick | None = None) -> None:
         """Let all processes read without asking while this node is the only member, and its file is complete."""
-        if self._applier.guard.halted:
-            self._page.show_alone(False)
-        elif not self._page.alone and self._host.alone():
+        if self.applier.guard.halted:
+            self.page.show_alone(False)
+        elif not self.page.alone and self.host.alone():
             members = self._settled_members()
             if members is not None and len(members.all) == 1 and self._own_index() <= self._applied.index:
-                self._driver.read_lease.on_other_member = lambda: self._page.show_alone(False)
-                self._page.show_alone(True)
+                self.driver.read_lease.on_other_member = lambda: self.page.show_alone(False)
+                self.page.show_alone(True)

@@ -108,7 +108,7 @@ def adopt(config: NodeConfig, note: FileNote, machine: StateMachine, aside: Path
         for path in paths:
             files.sync(Path(shutil.copy(path, aside)))
     with open_log(config) as log:
-        index, term = machine.applied_index, machine.applied_term
+        index, term = machine.applied_index, machine.state.applied_term
         foreign, kept = False, ""
         if replaced:
             kept = f". It lacks {_count_writes(log, index, term)} of this node's writes. The former log and any "

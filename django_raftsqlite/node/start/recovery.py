@@ -26,8 +26,7 @@ from ...raft.storage.log import RaftLog
 from ...sqlite.entry import Entry, Item, ItemKind, encode_entry
 from ...sqlite.errors import NodeFault
 from ...sqlite.later_writes import LaterWrites
-from ...sqlite.replay.aborts import aborts_in
-from ...sqlite.replay.summary import requests_in
+from ...sqlite.replay.aborts import aborts_in, requests_in
 from ...sqlite.tables import State, load_state
 from ..api import NodeConfig
 from ..apply.attempts import last_attempt

@@ -196,7 +196,9 @@ class RaftLog(Journal):  # type: ignore[misc]
         self._unstored: list[_Row] = []  # Appended rows not yet passed to SQLite.
         self._unsynced: list[_Row] = []  # The rows of the next flat file record.
         self._lock: LockableFile | None = None
-        _create(path, mode)
+        with suppress(FileExistsError):
+            os.close(files.create(path, mode))  # SQLite gives the WAL the same mode
+            files.sync(path.parent)
         try:
             self._connection: apsw.Connection | None = UnhookedConnection(str(path), flags=apsw.SQLITE_OPEN_READWRITE)
             self._open(durable)
@@ -709,11 +711,9 @@ class RaftLog(Journal):  # type: ignore[misc]
             return
         if self.fault is None:
             self.fault = "the Raft log is closed"
-        try:
+        with suppress(apsw.Error):  # The journal or WAL then undoes the transaction at the next open.
             if connection.in_transaction:
                 connection.execute("ROLLBACK").fetchall()
-        except apsw.Error:
-            pass  # The journal or WAL undoes the transaction at the next open.
         with suppress(apsw.Error, OSError):
             self._leave_disk_space(connection)
         try:
@@ -864,10 +864,3 @@ class RaftLog(Journal):  # type: ignore[misc]
         if not result and start <= self.last_index:
             raise self._fail(f"entry {start} of the Raft log {self.path} is missing")
         return result
-
-
-def _create(path: Path, mode: int) -> None:
-    """Create an empty file, unless the file exists. SQLite gives the WAL the same mode."""
-    with suppress(FileExistsError):
-        os.close(files.create(path, mode))
-        files.sync(path.parent)

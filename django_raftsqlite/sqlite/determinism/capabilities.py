@@ -139,7 +139,7 @@ def _hard() -> Iterator[tuple[str, list[int]]]:
 def _answers(connection: apsw.Connection, name: str, arguments: list[int]) -> str:
     sql = f"SELECT {_ARGUMENTS.get(name, f'{name}(? / 1024.0)')}"
     try:
-        results = [_only(connection, sql, argument) for argument in arguments]
+        results = [connection.execute(sql, (argument,)).get for argument in arguments]
     except apsw.SQLError:
         return "none"  # SQLite was built without the function, so Django supplies one
     return _digest(struct.pack(f"<{len(results)}d", *results))
@@ -189,7 +189,7 @@ def settings(registrars: Iterable[Registrar]) -> str:
     with scratch_connection(registrars) as connection:
         words = [f"{name}={connection.config(getattr(apsw, f'SQLITE_DBCONFIG_{name}'), -1)}" for name in _SETTINGS]
         words += [f"{name}={connection.pragma(name)}" for name in _PRAGMAS]
-        like = _only(connection, "SELECT 'a' NOT LIKE 'A'")
+        like = connection.execute("SELECT 'a' NOT LIKE 'A'").get
         words.append(f"case_sensitive_like={like}")
     return " ".join(sorted(words))
 
@@ -220,11 +220,9 @@ def local_time() -> str:
     The name of the time zone would not do: two names may denote one zone, and without zone data every name means UTC.
     """
     weeks = "WITH RECURSIVE n(t) AS (SELECT 0 UNION ALL SELECT t + 604800 FROM n WHERE t < 2145916800)"
+    offsets = f"{weeks} SELECT group_concat(strftime('%s', t, 'unixepoch', 'localtime') - t) FROM n"
     with scratch_connection() as connection:
-        offsets = _only(
-            connection, f"{weeks} SELECT group_concat(strftime('%s', t, 'unixepoch', 'localtime') - t) FROM n"
-        )
-    return _digest(str(offsets).encode())
+        return _digest(str(connection.execute(offsets).get).encode())
 
 
 DEFINITIONS_KEPT: Final = 16_384
@@ -310,8 +308,3 @@ def scratch_connection(registrars: Iterable[Registrar] = ()) -> Iterator[apsw.Co
 
 def _digest(answers: bytes) -> str:
     return hashlib.sha256(answers).hexdigest()[:8]
-
-
-def _only(connection: apsw.Connection, sql: str, *parameters: Any) -> Any:
-    ((value,),) = connection.execute(sql, parameters).fetchall()
-    return value

@@ -8,6 +8,7 @@ import uuid
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 import apsw
@@ -191,12 +192,11 @@ class StatementCounters:
     def __init__(self, connection: apsw.Connection) -> None:
         # The reference is weak, because the connection holds this object through the registered functions and would
         # otherwise never be collected.
-        self._connection = weakref.ref(connection)
+        self._connection: apsw.Connection = weakref.proxy(connection)
         self._start = self._began = 0
         self._nothing: int | None = None
-        self._changes_baseline: tuple[int, int] | None = (
-            None  # SQLite's changes() before the statement, and the value to report instead
-        )
+        # SQLite's changes() before the statement, and the value to report instead
+        self._changes_baseline: tuple[int, int] | None = None
 
     def restart(self, *, marked: bool = False) -> None:
         """Reset all counters to 0 at the start of a transaction.
@@ -205,29 +205,23 @@ class StatementCounters:
         whether a row was inserted. Pass ``marked`` only from protocol version ``COUNTS_SINCE`` on, where
         a statement that reads the rowid carries its own value and so never sees the sentinel.
         """
-        connection = self._connection()
-        assert connection is not None
         self._nothing = _NO_ROW if marked else None
-        connection.set_last_insert_rowid(self._nothing or 0)
-        _forget_changes(connection)
-        self._start = self._began = connection.total_changes()
+        self._connection.set_last_insert_rowid(self._nothing or 0)
+        _forget_changes(self._connection)
+        self._start = self._began = self._connection.total_changes()
 
     def written(self) -> int:
         """Return the number of rows changed since :meth:`restart`, including by triggers and foreign key actions."""
-        connection = self._connection()
-        assert connection is not None
-        return connection.total_changes() - self._began
+        return self._connection.total_changes() - self._began
 
     def continue_from(self, counts: Counts) -> None:
         """Set the counters to ``counts``, the values on the connection where the statement was first issued.
 
         The value for `changes()` applies to one statement, until :meth:`end_statement` is called.
         """
-        connection = self._connection()
-        assert connection is not None
-        connection.set_last_insert_rowid(counts.rowid)
-        self._changes_baseline = (connection.changes(), counts.changes)
-        self._start = connection.total_changes() - counts.total
+        self._connection.set_last_insert_rowid(counts.rowid)
+        self._changes_baseline = (self._connection.changes(), counts.changes)
+        self._start = self._connection.total_changes() - counts.total
 
     def end_statement(self) -> None:
         """Stop overriding `changes()` with the value from :meth:`continue_from`."""
@@ -235,39 +229,27 @@ class StatementCounters:
 
     def inserted(self) -> int | None:
         """Return the rowid of the last inserted row, or None if none was inserted since ``restart(marked=True)``."""
-        connection = self._connection()
-        assert connection is not None
-        rowid = connection.last_insert_rowid()
+        rowid = self._connection.last_insert_rowid()
         return None if rowid == self._nothing else rowid
 
     def changes(self) -> int:
         """Implement `changes()`: return the row count of the last completed statement, also within a trigger."""
-        connection = self._connection()
-        assert connection is not None
-        now = connection.changes()
-        return (
-            self._changes_baseline[1]
-            if self._changes_baseline is not None and self._changes_baseline[0] == now
-            else now
-        )
+        now, baseline = self._connection.changes(), self._changes_baseline
+        return baseline[1] if baseline is not None and baseline[0] == now else now
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
         """Exclude the writes in this block from the counters. `changes()` is 0 afterwards."""
-        connection = self._connection()
-        assert connection is not None
-        before, rowid = connection.total_changes(), connection.last_insert_rowid()
+        before, rowid = self._connection.total_changes(), self._connection.last_insert_rowid()
         yield
-        self._start += connection.total_changes() - before
-        self._began += connection.total_changes() - before
-        connection.set_last_insert_rowid(rowid)
-        _forget_changes(connection)
+        self._start += self._connection.total_changes() - before
+        self._began += self._connection.total_changes() - before
+        self._connection.set_last_insert_rowid(rowid)
+        _forget_changes(self._connection)
 
     def total_changes(self) -> int:
         """Implement `total_changes()`, counting from :meth:`restart` or from the value of :meth:`continue_from`."""
-        connection = self._connection()
-        assert connection is not None
-        return connection.total_changes() - self._start
+        return self._connection.total_changes() - self._start
 
 
 def register(
@@ -284,10 +266,7 @@ def register(
     for registrar in registrars:
         registrar(registry)
     counters = StatementCounters(connection)
-
-    def scalar(name: str, function: Callable[..., Any], narg: int) -> None:
-        connection.create_scalar_function(name, function, narg)
-
+    scalar: Callable[..., None] = connection.create_scalar_function
     scalar("random", _random, 0)
     scalar("randomblob", _randomblob, 1)
     scalar("changes", counters.changes, 0)
@@ -301,12 +280,11 @@ def register(
             scalar(name, _uuid_function(version, dashes="-" in str(original())), 0)
     search = registry.registered("regexp", 2)
     if search is not None and _is_djangos(search):
-        regexp: Callable[..., Any] = limited(search, registry.search_seconds)
-        connection.create_scalar_function("regexp", regexp, 2, deterministic=True)
+        scalar("regexp", limited(search, registry.search_seconds), 2, deterministic=True)
     for name, narg, bounded in _BOUNDED:
         original = registry.registered(name, narg)
         if original is not None:
-            connection.create_scalar_function(name, bounded(original), narg, deterministic=True)
+            scalar(name, bounded(original), narg, deterministic=True)
     return registry, counters
 
 
@@ -392,15 +370,7 @@ def _repeat(original: Callable[..., Any]) -> Callable[..., Any]:
     return repeat
 
 
-def _lpad(original: Callable[..., Any]) -> Callable[..., Any]:
-    return _padding(original, lambda text, padding: padding + text)
-
-
-def _rpad(original: Callable[..., Any]) -> Callable[..., Any]:
-    return _padding(original, lambda text, padding: text + padding)
-
-
-def _padding(original: Callable[..., Any], join: Callable[[str, str], str]) -> Callable[..., Any]:
+def _padding(original: Callable[..., Any], *, left: bool = False) -> Callable[..., Any]:
     def pad(text: Any, length: Any, fill: Any) -> Any:
         if not (isinstance(text, str) and isinstance(length, int) and isinstance(fill, str)):
             return original(text, length, fill)
@@ -409,7 +379,8 @@ def _padding(original: Callable[..., Any], join: Callable[[str, str], str]) -> C
             return original(text, length, fill)
         if length > _MAX_LENGTH:
             return _TOO_BIG
-        return join(text, (fill * -(-missing // len(fill)))[:missing])
+        padding = (fill * -(-missing // len(fill)))[:missing]
+        return padding + text if left else text + padding
 
     return pad
 
@@ -422,7 +393,7 @@ def _fits(text: str, count: int) -> bool:
     return len(text) * count <= sys.maxsize
 
 
-_BOUNDED: Final = (("REPEAT", 2, _repeat), ("LPAD", 3, _lpad), ("RPAD", 3, _rpad))
+_BOUNDED: Final = (("REPEAT", 2, _repeat), ("LPAD", 3, partial(_padding, left=True)), ("RPAD", 3, _padding))
 
 
 def _aggregate_factory(aggregate_class: Callable[[], Any]) -> Callable[[], Any]:

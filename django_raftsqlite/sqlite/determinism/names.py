@@ -10,13 +10,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import apsw
 
-from ..text import MAX_CACHED_LENGTH, Token, masked, quoted, tokens
+from ..text import Token, cached_if_short, masked, quoted, tokens
 
 Names = frozenset[str]
 
@@ -109,15 +108,12 @@ class Text(NamedTuple):
     words: frozenset[str]
 
 
+@cached_if_short(1024)
 def scan(sql: str) -> Text:
     """Scan SQL for the functions, collations and modules that it may use.
 
     No name is missed, but some of the names may not exist.
     """
-    return _kept_scan(sql) if len(sql) <= MAX_CACHED_LENGTH else _scan(sql)
-
-
-def _scan(sql: str) -> Text:
     names, words = {collation("binary")}, set()  # the default collation needs no mention
     before = token = _EDGE
     for following in chain(tokens(sql), [_EDGE]):
@@ -135,9 +131,6 @@ def _scan(sql: str) -> Text:
                 names.add(module(name))
         before, token = token, following
     return Text(frozenset(names), frozenset(words))
-
-
-_kept_scan = lru_cache(maxsize=1024)(_scan)
 
 
 @dataclass(frozen=True, slots=True)

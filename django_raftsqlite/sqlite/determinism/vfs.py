@@ -7,6 +7,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from types import CodeType
 
 import apsw
@@ -34,9 +35,6 @@ class _ReplayVFS(apsw.VFS):
 
     For speed, :func:`_in_c` later replaces APSW's forwarding methods with SQLite's native ones.
     """
-
-    def __init__(self) -> None:
-        super().__init__(NAME, "")
 
     def xCurrentTimeInt64(self) -> int:
         return _julian_ms()
@@ -77,15 +75,12 @@ class _Struct(ctypes.Structure):
 
 def _struct_of(name: str | None) -> _Struct | None:
     """Return the struct of the named or default VFS, or None if the fields differ from APSW's description."""
-    connection = UnhookedConnection(":memory:", vfs=name)
-    try:
+    with closing(UnhookedConnection(":memory:", vfs=name)) as connection:
         address = ctypes.c_void_p()
         connection.file_control("main", apsw.SQLITE_FCNTL_VFS_POINTER, ctypes.addressof(address))
         description = next(
             (details for details in apsw.vfs_details() if details["zName"] == connection.open_vfs), None
         )
-    finally:
-        connection.close()
     if description is None or not address.value:
         return None
     struct = _Struct.from_address(address.value)
@@ -148,7 +143,7 @@ def _in_c() -> bool:
 
 # Collecting the VFS object would unregister the VFS and free the memory, possibly before all connections are closed.
 # APSW no longer recognizes the modified VFS, and so does not keep the object alive for the connections.
-_vfs = _ReplayVFS()
+_vfs = _ReplayVFS(NAME, "")
 forking.keep_for_ever(_vfs)
 forking.keep_for_ever(_current_time)
 _in_c()

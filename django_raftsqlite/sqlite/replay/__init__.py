@@ -12,6 +12,5 @@
 - ``restoring`` prepares, sends and reassembles the file of a restore.
 - ``replacing`` replaces the whole content of the database, with a snapshot or a backup for example.
 - ``wellformed`` rejects items that no node could decode, before they enter the log.
-- ``aborts`` defines the cluster's decision to fail a request that no member can apply, and ``summary`` describes an
-  entry's requests for the operator.
+- ``aborts`` defines the cluster's decision to fail a request that no member can apply, and describes it.
 """

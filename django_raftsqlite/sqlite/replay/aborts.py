@@ -1,4 +1,4 @@
-"""Requests that the cluster has aborted because no member could apply them (ADR 13)."""
+"""The abort of requests that no member can apply (ADR 13), and their descriptions for the operator."""
 
 from __future__ import annotations
 
@@ -26,7 +26,11 @@ from ..entry import (
 from ..errors import Distrust, LostWrite, MalformedEntry, NodeFault
 from ..file.copying import NoSpace
 from ..file.wal import OF_FSYNC
+from .parts import decode_parted
 from .transactions import verbs
+
+SHOWN = 300
+"""The most characters of a statement that a summary shows."""
 
 
 class Cause(StrEnum):
@@ -136,3 +140,35 @@ def verbs_in(item: Item) -> frozenset[str]:
     """Return the SQL verbs of a transaction item, or an empty set for any other item. Raises MalformedEntry."""
     item, _ = without_seen(item)
     return verbs(decode_transaction(item.payload).statements) if item.kind is ItemKind.TRANSACTION else frozenset()
+
+
+class RequestSummary(NamedTuple):
+    """A description of the transaction, part or restore at ``position`` in an entry."""
+
+    position: int
+    text: str
+
+
+def requests_in(payload: bytes) -> list[RequestSummary]:
+    """Describe each request in an entry that can be aborted. Raises MalformedEntry."""
+    summaries = []
+    for position, (item, _seen) in enumerate(map(without_seen, decode_entry(payload).items)):
+        if item.kind is ItemKind.TRANSACTION:
+            first, *others = [statement.sql for statement in decode_transaction(item.payload).statements] or [""]
+            more = f" (and {len(others)} more)" if others else ""
+            summaries.append(RequestSummary(position, f"{' '.join(first[: 4 * SHOWN].split())[:SHOWN]}{more}"))
+        elif item.kind is ItemKind.PARTED_TRANSACTION:
+            size = decode_parted(item.payload).size
+            summaries.append(RequestSummary(position, f"a large transaction of {size >> 20} MiB"))
+        elif item.kind is ItemKind.PART:
+            summaries.append(RequestSummary(position, "a part of a large transaction"))
+        elif item.kind is ItemKind.RESTORE:
+            summaries.append(RequestSummary(position, "a restore"))
+    return summaries
+
+
+def statements_in(payload: bytes) -> str:
+    """Return the beginning of each different statement in an entry, as far as they are shown."""
+    items = (item for item, _ in map(without_seen, decode_entry(payload).items) if item.kind is ItemKind.TRANSACTION)
+    texts = (each.sql[: SHOWN // 2] for item in items for each in decode_transaction(item.payload).statements)
+    return " ".join("; ".join(dict.fromkeys(texts)).split())[: 3 * SHOWN]

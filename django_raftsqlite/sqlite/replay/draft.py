@@ -11,7 +11,7 @@ from ...common.protocols import DEFINITIONS_SINCE, LOCKS_SINCE
 from ..entry import Item, ItemKind, LoggedTransaction, Outcome, RequestId, RowClaimChange, Status, encode_outcome
 from ..errors import MalformedEntry
 from ..tables import Archive, Reference, State, save_reference
-from .digest import new_digest
+from .digest import feed_outcome, new_digest
 from .ledger import Ledger
 from .locks import LockAction, Locks, LoggedLockRequest
 from .parts import Part, Parted, PartTable
@@ -50,7 +50,8 @@ class Draft:
     def record(self, decision: Decision, request: RequestId) -> None:
         """Add the result of a request to the running digest, the hash by which nodes compare their history."""
         digest = new_digest(self.state.digest)
-        decision.feed(digest, request)
+        feed_outcome(digest, request, decision.outcome, decision.rowcounts)
+        digest.update(decision.changes)
         self.state.digest = digest.digest()
         self.partial |= decision.partial
 

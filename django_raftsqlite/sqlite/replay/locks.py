@@ -17,7 +17,7 @@ import apsw
 
 from ..entry import Fence, ItemKind, Outcome, RequestId, Result, Status, pack, unpack
 from ..errors import MalformedEntry
-from ..tables import PREFIX
+from ..tables import PREFIX, load_number, read_time, save_number
 
 MAX_STEP_MS = 1000
 """The most that the clock by which locks expire advances between two log entries.
@@ -379,17 +379,5 @@ def read_left(connection: apsw.Connection, fence: Fence) -> int | None:
     each log entry can bring the expiry that much closer at once, and two entries may be about to commit.
     """
     claims = [claim for claim in read_claims(connection, fence.name) if claim.held and claim.number == fence.token]
-    ((time,),) = connection.execute("SELECT time FROM _raftsqlite_state").fetchall()
-    left = sum(claim.until for claim in claims) + load_number(connection, "stood") - int(time)  # type: ignore[arg-type]
+    left = sum(claim.until for claim in claims) + load_number(connection, "stood") - read_time(connection)
     return left - 2 * MAX_STEP_MS if claims and left > 0 else None
-
-
-def load_number(connection: apsw.Connection, key: str) -> int:
-    """Load a number from the cluster's metadata table, or return 0 if the key is missing."""
-    rows: Any = connection.execute("SELECT value FROM _raftsqlite_meta WHERE key = ?", (key,)).fetchall()
-    return int.from_bytes(rows[0][0], "big") if rows else 0
-
-
-def save_number(connection: apsw.Connection, key: str, number: int) -> None:
-    """Write a number to the cluster's metadata table, within the caller's transaction."""
-    connection.execute("INSERT OR REPLACE INTO _raftsqlite_meta VALUES (?, ?)", (key, number.to_bytes(8, "big")))

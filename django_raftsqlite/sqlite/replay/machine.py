@@ -12,7 +12,7 @@ from typing import Any
 import apsw
 
 from ...common.protocols import CLOCK_SINCE, NEWEST
-from .. import free_space
+from .. import free_space, tables
 from ..determinism.capabilities import c_functions_of_schema
 from ..determinism.connections import PAGE_SIZE, SQLiteConnection, TimeLimit
 from ..determinism.functions import Registrar
@@ -35,27 +35,6 @@ from ..entry import (
 from ..errors import MalformedEntry, NodeFault, NotBatchable
 from ..file.content import pin
 from ..file.database_file import DatabaseFile
-from ..tables import (
-    Archive,
-    State,
-    has_backup,
-    holds_tables,
-    load_archive,
-    load_database,
-    load_last_abort,
-    load_origins,
-    load_outcome,
-    load_parted,
-    load_state,
-    load_unlogged,
-    save_archive,
-    save_backup,
-    save_definitions,
-    save_last_abort,
-    save_left,
-    save_protocol,
-    save_state,
-)
 from .aborts import Abort, RequestFault, Work, cause_of
 from .draft import Draft, numbers_in
 from .ledger import Ledger
@@ -97,10 +76,15 @@ class StateMachine:
     - ``last_abort`` is the log index of the newest abort that has taken effect in the file.
     - ``holders`` has the row locks that older releases have published, as of ``applied_index``.
 
-    Any thread may read ``work``, the request being executed, and ``vacuumed``, the index of the entry that last ran
-    VACUUM. Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and the
-    speculative connection have separate connections. The speculative connection must be rolled back before
-    :meth:`apply`.
+    Any thread may read these:
+
+    - ``state`` has the applied index, version, running digest and other counters, as of the last COMMIT.
+    - ``work`` is the request being executed, and ``vacuumed`` the index of the entry that last ran VACUUM.
+    - ``archive`` is the log's archive, or None if none was begun.
+    - ``c_functions`` names the schema's functions that rely on the C library, such as `sin`.
+
+    Otherwise the machine, ``file`` and ``replacer`` belong to one thread at a time. Readers and the speculative
+    connection have separate connections. The speculative connection must be rolled back before :meth:`apply`.
     """
 
     def __init__(
@@ -151,15 +135,15 @@ class StateMachine:
 
     def load(self) -> None:
         """Read the committed state from the file."""
-        self._state = load_state(self._connection)
-        self._shown = self._showing = max(self._shown, self.applied_index)  # a COMMIT that failed has shown nothing
-        self._origins = load_origins(self._connection)
-        self._parted = load_parted(self._connection)
-        self._archive = load_archive(self._connection)
+        self.state = tables.load_state(self._connection)
+        self._shown = self._showing = max(self._shown, self.applied_index)  # a failed COMMIT has shown nothing
+        self._origins = tables.load_origins(self._connection)
+        self._parted = tables.load_parted(self._connection)
+        self.archive = tables.load_archive(self._connection)
         self._locks = load_known(self._connection)
         self.holders: Holders = read_holders(self._connection)
-        self.last_abort = load_last_abort(self._connection)
-        self._c_functions = c_functions_of_schema(self._connection)
+        self.last_abort = tables.load_number(self._connection, tables.LAST_ABORT)
+        self.c_functions = c_functions_of_schema(self._connection)
 
     def reset(self) -> None:
         """Reload the state and clear all caches, after the content of the file was replaced."""
@@ -179,7 +163,7 @@ class StateMachine:
     @property
     def applied_index(self) -> int:
         """The index of the last log entry in the file, or 0 for a new file."""
-        return self._state.applied_index
+        return self.state.applied_index
 
     @property
     def visible_index(self) -> int:
@@ -191,24 +175,9 @@ class StateMachine:
         self._showing = max(self._showing, index)
 
     @property
-    def applied_term(self) -> int:
-        """The term of the last log entry in the file."""
-        return self._state.applied_term
-
-    @property
-    def time(self) -> int:
-        """The log time of the newest entry in the file, in milliseconds. Any thread may read this property."""
-        return self._state.time
-
-    @property
     def base(self) -> Base:
         """The lineage, version and last request of the committed state, which a transaction names as its base."""
-        return self._state.base
-
-    @property
-    def lineage(self) -> bytes:
-        """The id of the lineage (16 bytes), which is all zeros until a restore or recovery begins a new lineage."""
-        return self._state.lineage
+        return self.state.base
 
     @property
     def digest(self) -> bytes:
@@ -216,30 +185,17 @@ class StateMachine:
 
         Nodes with the same ``applied_index`` must have the same digest.
         """
-        return self._state.digest
+        return self.state.digest
 
     @property
-    def state(self) -> State:
-        """The applied index, version, running digest and other counters, as of the last COMMIT."""
-        return self._state
-
-    @property
-    def latest(self) -> State:
+    def latest(self) -> tables.State:
         """Like :attr:`state`, but including the entries of an open :meth:`batch`, which are not committed yet."""
-        return self._state if self._batch is None else self._batch.state
-
-    @property
-    def archive(self) -> Archive | None:
-        """The name and first index of the log's archive, which is kept for restores to a past moment.
-
-        None if no archive was begun. Any thread may read this property.
-        """
-        return self._archive
+        return self.state if self._batch is None else self._batch.state
 
     @property
     def locks(self) -> Locks:
         """The locks as of ``applied_index``. Any thread may read the locks, but must not change them."""
-        time = self._state.time
+        time = self.state.time
         return Locks(self._locks, time, time)
 
     @property
@@ -250,12 +206,7 @@ class StateMachine:
     @property
     def protocol(self) -> int:
         """The protocol version that the cluster uses, as of ``applied_index``."""
-        return self._state.protocol
-
-    @property
-    def c_functions(self) -> frozenset[str]:
-        """The schema's functions that rely on the C library, such as `sin`. Any thread may read this property."""
-        return self._c_functions
+        return self.state.protocol
 
     @property
     def c_functions_of_writes(self) -> frozenset[str]:
@@ -283,7 +234,7 @@ class StateMachine:
 
     def holds_tables(self) -> bool:
         """Return whether the file holds any tables besides the package's own."""
-        return holds_tables(self._connection)
+        return tables.holds_tables(self._connection)
 
     def is_open(self, origin: bytes) -> bool:
         """Return whether this origin (a writing process) is registered, so that its requests are accepted."""
@@ -292,11 +243,11 @@ class StateMachine:
     @property
     def database(self) -> bytes | None:
         """The id by which backups name this database, or None before the first backup."""
-        return load_database(self._connection)
+        return tables.load_database(self._connection)
 
     def has_backup(self, name: bytes) -> bool:
         """Return whether the backup with this name (16 bytes) belongs to this database."""
-        return has_backup(self._connection, name)
+        return tables.has_backup(self._connection, name)
 
     def outcome(self, request: RequestId) -> Outcome | None:
         """Return the stored outcome of a request, or None if no outcome is stored.
@@ -304,7 +255,7 @@ class StateMachine:
         An outcome with the status DONE may lack its ``result``. The request is then committed, but its result rows
         were not stored, because they were too large or the sender already had them from its dry run.
         """
-        return load_outcome(self._connection, request)
+        return tables.load_outcome(self._connection, request)
 
     @property
     def unlogged(self) -> int:
@@ -312,7 +263,8 @@ class StateMachine:
 
         Such content cannot be rebuilt by replaying the log from the start.
         """
-        return load_unlogged(self._connection) or int(self.applied_index == 0 and self.holds_tables())
+        noted = tables.load_number(self._connection, tables.UNLOGGED)
+        return noted or int(self.applied_index == 0 and self.holds_tables())
 
     def interrupt(self) -> None:
         """Interrupt any running statement, so that :meth:`apply` raises NodeFault. Any thread may call this."""
@@ -324,7 +276,7 @@ class StateMachine:
         Any thread may call this method, which blocks no other thread. Raises OSError, after which the content of the
         disk is unknown.
         """
-        index = self._state.applied_index
+        index = self.state.applied_index
         self.file.wal.sync()
         return index
 
@@ -378,7 +330,7 @@ class StateMachine:
         NodeFault, or the subclass RequestFault if one request is to blame. The file is then in the state after the
         previous entry, and the call may be repeated (immediately, if the fault's ``retry`` is true).
         """
-        if index <= self._state.applied_index:
+        if index <= self.state.applied_index:
             return []
         if self._batch is None and self._connection.in_transaction:
             self._recover()
@@ -577,13 +529,13 @@ class StateMachine:
         self.will_show(draft.state.applied_index)
         self._runner.commit()
         self._shown = self._showing
-        self._state, self._locks, self.holders = draft.state, locks, draft.holders
+        self.state, self._locks, self.holders = draft.state, locks, draft.holders
         self.last_abort = self._last_abort or self.last_abort
         self.verifications = draft.verifications
         self._origins = draft.ledger.merged()
         self._parted = draft.parts.held
-        self._archive = draft.archive
-        self._c_functions = c_functions_of_schema(self._connection) if draft.redefined else self._c_functions
+        self.archive = draft.archive
+        self.c_functions = c_functions_of_schema(self._connection) if draft.redefined else self.c_functions
 
     def _solo(
         self, index: int, term: int, entry: Entry, operation: _Request | None, forced: dict[int, Decision | None]
@@ -615,19 +567,19 @@ class StateMachine:
     def _save(self, draft: Draft) -> LockState:
         draft.drop_parts()
         draft.ledger.save()
-        save_state(self._connection, draft.state)
-        if draft.archive is not None and draft.archive != self._archive:
-            save_archive(self._connection, draft.archive)
+        tables.save_state(self._connection, draft.state)
+        if draft.archive is not None and draft.archive != self.archive:
+            tables.save_archive(self._connection, draft.archive)
         for name, (last, following) in draft.left.items():
-            save_left(self._connection, name, last, following)
+            tables.save_left(self._connection, name, last, following)
         if self._last_abort:
-            save_last_abort(self._connection, self._last_abort)
+            tables.save_number(self._connection, tables.LAST_ABORT, self._last_abort)
         for backup in draft.backups:
-            save_backup(self._connection, backup, draft.state.applied_index)
-        if draft.state.protocol != self._state.protocol:
-            save_protocol(self._connection, draft.state.protocol)
-        if draft.state.definitions != self._state.definitions:
-            save_definitions(self._connection, draft.state.definitions)
+            tables.save_backup(self._connection, backup, draft.state.applied_index)
+        if draft.state.protocol != self.state.protocol:
+            tables.save_protocol(self._connection, draft.state.protocol)
+        if draft.state.definitions != self.state.definitions:
+            tables.save_number(self._connection, tables.DEFINITIONS, draft.state.definitions)
         return draft.locks.save(self._connection)
 
     def _decode(self, entry: Entry) -> list[_Decoded]:
@@ -641,10 +593,10 @@ class StateMachine:
         return [(item, seen, _wanted(item)) for item, seen in map(without_seen, entry.items)]
 
     def _draft(self, index: int, term: int, entry: Entry) -> Draft:
-        state, ledger = self._state.at(index, term, entry.time), Ledger(self._connection, self._origins)
-        locks = Locks(self._locks, self._state.time, state.time)
+        state, ledger = self.state.at(index, term, entry.time), Ledger(self._connection, self._origins)
+        locks = Locks(self._locks, self.state.time, state.time)
         parts = PartTable(self._connection, self._parted)
-        return Draft(state, ledger, parts, entry.solo, self._archive, locks, self.holders)
+        return Draft(state, ledger, parts, entry.solo, self.archive, locks, self.holders)
 
     def _alone(self, draft: Draft, operation: _Request | None) -> LoggedTransaction | None:
         """Return the transaction that ``operation`` stands for, reassembling a large one from its stored parts.

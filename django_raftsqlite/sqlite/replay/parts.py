@@ -87,7 +87,7 @@ class Encoded:
         """
         if len(self.pieces) == 1:
             return ItemKind.TRANSACTION, self.pieces[0]
-        return ItemKind.PARTED_TRANSACTION, encode_parted(self.parted(request, low_water))
+        return ItemKind.PARTED_TRANSACTION, encode_part(self.parted(request, low_water))
 
     def parted(self, request: RequestId, low_water: int) -> Parted:
         """Return the final log item of a transaction sent in parts, which makes the nodes reassemble and run it."""
@@ -137,8 +137,8 @@ def _chunks(transaction: LoggedTransaction, packer: msgpack.Packer) -> Iterator[
         yield packer.pack(statement_to_builtins(statement))
 
 
-def encode_part(part: Part) -> bytes:
-    """Encode a part as the payload of a log item."""
+def encode_part(part: Part | Parted) -> bytes:
+    """Encode a part, or the final item of a large transaction, as the payload of a log item."""
     packed: bytes = msgpack.packb((*part.request, *part[1:]), use_bin_type=True)
     return packed
 
@@ -152,14 +152,8 @@ def decode_part(data: bytes) -> Part:
         raise MalformedEntry(f"a part of a transaction cannot be decoded: {error}") from error
 
 
-def encode_parted(parted: Parted) -> bytes:
-    """Encode the final item of a large transaction as a payload for the log."""
-    packed: bytes = msgpack.packb((*parted.request, *parted[1:]), use_bin_type=True)
-    return packed
-
-
 def decode_parted(data: bytes) -> Parted:
-    """Decode a payload made by :func:`encode_parted`. Raises MalformedEntry."""
+    """Decode a payload made by :func:`encode_part`. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, size, pieces, sha256 = msgpack.unpackb(data)
         return Parted(RequestId(origin, sequence), low_water, size, pieces, sha256)
@@ -253,7 +247,7 @@ class PartTable:
     def transaction(self, parted: Parted) -> LoggedTransaction:
         """Reassemble a transaction from the stored parts. Raises Incomplete."""
         statements = StoredStatements(lambda: self._pieces_again(parted), parted.size)
-        verified = self._verified(parted)
+        verified = self.content(parted)
         transaction: LoggedTransaction | MalformedEntry
         try:
             statements.validate(verified)
@@ -272,10 +266,6 @@ class PartTable:
 
     def content(self, parted: Parted) -> Iterator[bytes]:
         """Yield the stored parts' bytes in order. Raises Incomplete if a part is missing or the hash is wrong."""
-        return self._verified(parted)
-
-    def _verified(self, parted: Parted) -> Iterator[bytes]:
-        """Yield the parts while verifying the checksums. Raises Incomplete at the end if the total hash differs."""
         digest, size = hashlib.sha256(), 0
         for number, (checksum, data) in enumerate(self._rows(parted)):
             if checksum != _checksum(data):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import apsw
 
 from ...common.protocols import CLOCK_TOKENS_SINCE, DEFINITIONS_SINCE, LOCKS_SINCE
+from .. import tables
 from ..entry import Outcome, Status, encode_outcome
 from ..errors import NodeFault
 from ..file.copying import (
@@ -23,19 +24,6 @@ from ..file.copying import (
     open_copy,
     pace,
     put_in_place,
-)
-from ..tables import (
-    NO_LINEAGE,
-    NO_REQUEST,
-    create,
-    forget_archive,
-    forget_backups,
-    forget_log,
-    load_state,
-    save_definitions,
-    save_protocol,
-    save_state,
-    save_unlogged,
 )
 from .draft import Draft
 from .locks import Locks, load_known
@@ -95,26 +83,26 @@ class Replacer:
         Raises OSError and apsw.Error.
         """
         connection = self._file.connection
-        create(connection)  # a file from another site may lack the package's tables
+        tables.create(connection)  # a file from another site may lack the package's tables
         connection.execute("BEGIN IMMEDIATE")
         try:
-            stored, former = load_state(connection), self._machine.state
+            stored, former = tables.load_state(connection), self._machine.state
             state = replace(
                 stored,
                 applied_index=index,
                 applied_term=term,
-                lineage=os.urandom(len(NO_LINEAGE)),
+                lineage=os.urandom(len(tables.NO_LINEAGE)),
                 version=max(stored.version, former.version) + 1,
-                last=NO_REQUEST,
+                last=tables.NO_REQUEST,
                 time=max(stored.time, former.time),
                 protocol=max(stored.protocol, former.protocol),
                 definitions=max(stored.definitions, former.definitions),
             )
-            save_state(connection, state)
-            save_protocol(connection, state.protocol)
+            tables.save_state(connection, state)
+            tables.save_protocol(connection, state.protocol)
             if state.protocol >= DEFINITIONS_SINCE:
-                save_definitions(connection, state.definitions + 1)
-            forget_archive(connection)
+                tables.save_number(connection, tables.DEFINITIONS, state.definitions + 1)
+            tables.forget_archive(connection)
             if state.protocol >= LOCKS_SINCE:
                 locks = Locks(load_known(connection), state.time, state.time)
                 clock = time.time_ns() // 1_000_000 if state.protocol >= CLOCK_TOKENS_SINCE else 0
@@ -122,10 +110,10 @@ class Replacer:
                 locks.save(connection)
                 drop_unclaimed(connection, read_holders(connection), locks)
             if foreign:
-                forget_backups(connection)
+                tables.forget_backups(connection)
             if index == 0:
-                forget_log(connection)
-            save_unlogged(connection, max(index, 1))
+                tables.forget_log(connection)
+            tables.save_number(connection, tables.UNLOGGED, max(index, 1))
             connection.execute("COMMIT")
         except BaseException:
             connection.execute("ROLLBACK")
@@ -208,9 +196,9 @@ class Replacer:
                 ledger.heard_of(request, restore.low_water, state.version, state.time)
                 ledger.keep(request, encode_outcome(decision.outcome), state.version)
                 ledger.save()
-                save_state(connection, state)
+                tables.save_state(connection, state)
                 if state.definitions:  # older versions lack this counter, and would see an extra row as divergence
-                    save_definitions(connection, state.definitions)
+                    tables.save_number(connection, tables.DEFINITIONS, state.definitions)
                 locks.save(connection)
 
             write_state(staged, self._file.connection, save)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,7 +24,7 @@ import msgpack
 
 from ...common import files
 from ...common.protocols import KEPT_COUNTERS_SINCE
-from .. import forking
+from .. import forking, tables
 from ..determinism.connections import BUSY_TIMEOUT_MS, SQLiteConnection
 from ..determinism.functions import Registrar, register
 from ..entry import ItemKind, RequestId
@@ -32,17 +32,15 @@ from ..errors import MalformedEntry
 from ..file.copying import Layout, layout_of
 from ..file.recognition import explain_non_database, uri_of
 from ..service_tables import EXPIRING_ROWS
-from ..tables import PREFIX, create, drop_internal_tables, forget_own_statistics, load_state, read_protocol
-from .locks import load_number, save_number
 from .parts import PART_BYTES, Parted
 
 _KEPT = ("_raftsqlite_origin", "_raftsqlite_outcome", "_raftsqlite_meta", "_raftsqlite_protocol")
 """The package's tables whose rows survive a restore."""
 
-_TOKENS = f"{PREFIX}tokens"
+_TOKENS = f"{tables.PREFIX}tokens"
 """The table that carries the source database's newest fencing token for locks, within a file sent for a restore."""
 
-_KEEP_COUNTERS = f"{PREFIX}keep_counters"
+_KEEP_COUNTERS = f"{tables.PREFIX}keep_counters"
 """An empty table that marks a file whose restore must lower no AUTOINCREMENT counter."""
 
 
@@ -81,10 +79,7 @@ def decode_restore(data: bytes) -> Restore:
     """Decode a payload made by :func:`encode_restore`. Raises MalformedEntry."""
     try:
         origin, sequence, low_water, size, pieces, sha256, lineage = msgpack.unpackb(data)
-        if [type(each) for each in (origin, sha256, lineage)] != [bytes] * 3 or (len(origin), len(lineage)) != (
-            16,
-            16,
-        ):
+        if {type(origin), type(sha256), type(lineage)} != {bytes} or {len(origin), len(lineage)} != {16}:
             raise ValueError("the origin and the lineage must have 16 bytes, and the hash must be bytes")
         if any(type(each) is not int or not 0 <= each < 2**63 for each in (sequence, low_water, size, pieces)):
             raise ValueError("a number is out of range")
@@ -175,7 +170,7 @@ def prepare(source: Path, target: Path, layout: Layout, registrars: Iterable[Reg
             try:
                 _check_content(writer, source)
                 tokens = _tokens(writer)
-                drop_internal_tables(writer)
+                tables.drop_internal_tables(writer)
                 _end_keys(writer)
                 if not writer.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
                     raise UnfitFile(f"{source} has no tables: loading it would delete everything")
@@ -231,7 +226,7 @@ def _check_content(connection: SQLiteConnection, source: Path) -> None:
 
 def _tokens(connection: apsw.Connection) -> int:
     known = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = '_raftsqlite_meta'").fetchall()
-    return load_number(connection, "tokens") if known else 0
+    return tables.load_number(connection, "tokens") if known else 0
 
 
 def _end_keys(connection: apsw.Connection) -> None:
@@ -288,15 +283,13 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
     with _opened(path) as connection:
         connection.pragma("journal_mode", "off")
         connection.pragma("synchronous", 0)
-        keeps, may_keep = (
-            connection.table_exists("main", _KEEP_COUNTERS),
-            read_protocol(former) >= KEPT_COUNTERS_SINCE,
-        )
+        keeps = connection.table_exists("main", _KEEP_COUNTERS)
+        may_keep = tables.read_protocol(former) >= KEPT_COUNTERS_SINCE
         if keeps and may_keep:
             _raise_counters(connection, read_counters(former))
-        drop_internal_tables(connection)
-        forget_own_statistics(connection)
-        create(connection)
+        tables.drop_internal_tables(connection)
+        tables.forget_own_statistics(connection)
+        tables.create(connection)
         with connection:
             for table in _KEPT:
                 rows: Any = former.execute(f"SELECT * FROM {table}")
@@ -304,12 +297,7 @@ def write_state(path: Path, former: apsw.Connection, save: Callable[[apsw.Connec
                 connection.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)
             save(connection)
             if may_keep and not keeps:
-                save_number(connection, "load", load_state(connection).applied_index)
-
-
-def last_load(connection: apsw.Connection) -> int:
-    """Return the log index at which a file last replaced the content and the counters, or 0 if none is known."""
-    return load_number(connection, "load")
+                tables.save_number(connection, tables.LAST_LOAD, tables.load_state(connection).applied_index)
 
 
 @contextmanager
@@ -325,16 +313,9 @@ def _opened_to_read(source: Path) -> Iterator[SQLiteConnection]:
         yield reader
 
 
-class _opened:
-    """A context manager that opens and closes a connection to a file that no node uses."""
-
-    def __init__(self, path: Path | str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> None:
-        with forking.opening:
-            self._connection = SQLiteConnection(str(path), flags=flags)
-            self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
-
-    def __enter__(self) -> SQLiteConnection:
-        return self._connection
-
-    def __exit__(self, *_: object) -> None:
-        self._connection.close()
+def _opened(path: Path | str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> closing[SQLiteConnection]:
+    """Open a connection to a file that no node uses, for a ``with`` block that closes it."""
+    with forking.opening:
+        connection = SQLiteConnection(str(path), flags=flags)
+        connection.set_busy_timeout(BUSY_TIMEOUT_MS)
+    return closing(connection)

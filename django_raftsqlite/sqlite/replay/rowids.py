@@ -100,13 +100,9 @@ class Rowids:
 
 
 @contextmanager
-def watching(connection: apsw.Connection, changed: Callable[[str, int], object]) -> Iterator[None]:
+def watching(connection: apsw.Connection, changed: Callable[[str, int], None]) -> Iterator[None]:
     """Call ``changed(table, rowid)`` for each row that the block changes in a table with rowids."""
-
-    def hook(_action: int, _schema: str, table: str, rowid: int) -> None:
-        changed(table, rowid)
-
-    connection.set_update_hook(hook)
+    connection.set_update_hook(lambda _action, _schema, table, rowid: changed(table, rowid))
     try:
         yield
     finally:

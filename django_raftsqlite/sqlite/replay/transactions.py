@@ -25,7 +25,6 @@ from ..entry import (
     ChangeFormat,
     LoggedTransaction,
     Outcome,
-    RequestId,
     Result,
     SeenChanges,
     Statement,
@@ -39,7 +38,7 @@ from ..file.page_cache import WriterCache
 from ..sql.pragmas import STATE, StatePragmas
 from ..tables import State, announce_statistics
 from ..text import CONTROL, DDL, DEFINING, DML, tokens, traits
-from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_outcome, feed_schema
+from .digest import MAX_MEMORY_BYTES, Recorder, by_key, feed_schema
 from .execution import result_of, run
 from .inserts import Inserts, Target
 from .parts import StoredStatements
@@ -72,10 +71,6 @@ class Decision:
     defined: bool = False
     changes: bytes = b""
     partial: bool = False  # whether ``changes`` leaves rows out
-
-    def feed(self, digest: hashlib.blake2b, request: RequestId) -> None:
-        feed_outcome(digest, request, self.outcome, self.rowcounts)
-        digest.update(self.changes)
 
 
 def verbs(statements: Statements) -> frozenset[str]:

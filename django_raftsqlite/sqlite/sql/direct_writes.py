@@ -24,7 +24,7 @@ from ..determinism.connections import SQLiteConnection
 from ..entry import RowLock
 from ..lock_modes import KEY, LOCKED, SHARED, WHOLE
 from ..service_tables import NOT_DERIVED
-from ..tables import load_definitions, read_protocol
+from ..tables import DEFINITIONS, load_number, read_protocol
 from ..text import DML, Token, folded, masked, target_table, tokens, traits
 from ..text import names as names_in
 from .classify import Classified, may_count
@@ -193,7 +193,7 @@ def _cookie(connection: SQLiteConnection) -> int:
 def _read(connection: SQLiteConnection, known: KnownSchema) -> Schema:
     # Read the numbers first. An old number with a new schema is detected later, but the reverse is not.
     counted = read_protocol(connection) >= DEFINITIONS_SINCE
-    definitions = load_definitions(connection) if counted else None
+    definitions = load_number(connection, DEFINITIONS) if counted else None
     cookie = _cookie(connection)
     direct = _ALLOWED_NAMES - connection.registry.foreign
     query = f"SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND {NOT_DERIVED}"

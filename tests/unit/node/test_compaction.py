@@ -227,7 +227,7 @@ def test_a_wish_on_a_disk_that_fails_is_told_so(log: Log, monkeypatch: pytest.Mo
     def fails() -> int:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(log.compaction._applier, "sync", fails)
+    monkeypatch.setattr(log.compaction.applier, "sync", fails)
     told = log.lock_request()
     log.tick()
     log.disk_answers()

@@ -29,7 +29,7 @@ from django_raftsqlite.sqlite.entry import (
 )
 from django_raftsqlite.sqlite.errors import ForeignWrite, MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from django_raftsqlite.sqlite.tables import load_definitions
+from django_raftsqlite.sqlite.tables import DEFINITIONS, load_number
 from tests.support.dumps import dump
 
 from .replay import (
@@ -60,7 +60,7 @@ class TestEntries:
     def test_a_fresh_file_has_applied_nothing(self, tmp_path: Path) -> None:
         """Index and term are 0, and the base is that of the empty state."""
         machine = StateMachine(tmp_path / "db", ())
-        assert (machine.applied_index, machine.applied_term) == (0, 0)
+        assert (machine.applied_index, machine.state.applied_term) == (0, 0)
         assert machine.base == Base(bytes(16), 0, bytes(24))
         machine.close()
 
@@ -74,7 +74,7 @@ class TestEntries:
         assert replica.machine.apply(index, 3, data) == []
         replica.restart()
         assert replica.machine.apply(index, 3, data) == []
-        assert (replica.machine.applied_index, replica.machine.applied_term) == (index, 3)
+        assert (replica.machine.applied_index, replica.machine.state.applied_term) == (index, 3)
         assert replica.machine.digest == digest
         assert replica.rows("SELECT count(*) FROM t") == [(1,)]
 
@@ -228,7 +228,7 @@ class TestDefinitions:
     def test_changes_of_the_schema_are_counted_from_protocol_3_on(self, make_replica: Make) -> None:
         """Rows do not count, nor do definitions that failed; restarts keep the number."""
         replica = make_replica(TABLE)
-        assert load_definitions(replica.machine._connection) == 0
+        assert load_number(replica.machine._connection, DEFINITIONS) == 0
         replica.apply(use_protocol(3))
         replica.done("CREATE INDEX i ON t(b)")
         replica.done("INSERT INTO t(a) VALUES (1)", "ALTER TABLE t ADD COLUMN c", base=replica.machine.base)
@@ -236,7 +236,7 @@ class TestDefinitions:
         replica.done("INSERT INTO t(a) VALUES (2)")
         replica.run("CREATE INDEX i ON t(b)")
         replica.restart()
-        assert load_definitions(replica.machine._connection) == 3
+        assert load_number(replica.machine._connection, DEFINITIONS) == 3
 
     def test_one_that_was_meant_for_another_schema_is_a_conflict(self, make_replica: Make) -> None:
         """Also within one batch; its author looks at it again, and sends it as another request."""
@@ -816,7 +816,7 @@ class TestExactlyOnce:
         replica = make_replica(TABLE)
         replica.apply(open_origin(b"o" * 16), time=CLOCK + 1000)
         replica.apply(replica.next("INSERT INTO t(a) VALUES (1)"), time=CLOCK - 1000)
-        assert replica.machine._state.time == CLOCK + 1000
+        assert replica.machine.state.time == CLOCK + 1000
 
     def test_an_outcome_with_many_rows_is_kept_without_them(self, make_replica: Make) -> None:
         """DONE, and no result: up to 64 KiB of rows are kept."""

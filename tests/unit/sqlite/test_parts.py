@@ -29,7 +29,6 @@ from django_raftsqlite.sqlite.replay.parts import (
     decode_part,
     decode_parted,
     encode_part,
-    encode_parted,
     encode_pieces,
 )
 from tests.support.dumps import dump
@@ -65,7 +64,7 @@ class Sent:
 
     def whole(self, **changed) -> Item:
         parted = self.encoded.parted(self.request, self.low_water)._replace(**changed)
-        return Item(ItemKind.PARTED_TRANSACTION, encode_parted(parted))
+        return Item(ItemKind.PARTED_TRANSACTION, encode_part(parted))
 
 
 def expire_parts(idle_ms: int) -> Item:
@@ -206,7 +205,7 @@ class TestApply:
         encoded = impostor.encoded
         replica.apply(*(sent.part(number, piece) for number, piece in enumerate(encoded.pieces)))
         whole = encoded.parted(sent.request, 1)
-        (outcome,) = replica.apply(Item(ItemKind.PARTED_TRANSACTION, encode_parted(whole)))
+        (outcome,) = replica.apply(Item(ItemKind.PARTED_TRANSACTION, encode_part(whole)))
         assert outcome.status is Status.INCOMPLETE
 
     def test_a_part_that_this_node_damaged_is_a_fault_of_the_node(self, make_replica: Make) -> None:
@@ -370,4 +369,4 @@ class TestEncoding:
         part = Part(RequestId(ORIGIN, 7), 3, 5, 1, b"\xff" * 10)
         assert decode_part(encode_part(part)) == part
         parted = Parted(RequestId(ORIGIN, 5), 3, 2**40, 12, bytes(32))
-        assert decode_parted(encode_parted(parted)) == parted
+        assert decode_parted(encode_part(parted)) == parted

@@ -115,7 +115,7 @@ def test_nodes_that_restored_agree_whatever_happened_in_between(make_replica: Ma
         replica.done("INSERT INTO u(x) VALUES (random())")
     assert first.machine.digest == second.machine.digest
     assert first.machine.base == second.machine.base
-    assert first.machine.lineage == LINEAGE
+    assert first.machine.state.lineage == LINEAGE
     assert first.rows("SELECT * FROM u") == second.rows("SELECT * FROM u")
 
 
@@ -162,7 +162,7 @@ def test_a_restore_whose_parts_are_not_all_there_changes_nothing(make_replica: M
     sent = send_file(prepared, LINEAGE)
     (outcome,) = replica.apply(item(sent, 100), solo=True)
     assert outcome.status is Status.INCOMPLETE
-    assert replica.machine.lineage == bytes(16)
+    assert replica.machine.state.lineage == bytes(16)
     assert replica.rows("SELECT a FROM t") == [(1,)]
     replica.sequence = 100
     replica.done("INSERT INTO t VALUES (2)")
@@ -200,7 +200,7 @@ def test_a_restore_in_a_batch_is_refused(make_replica: Make, prepared: Path) -> 
     sequence = parts(replica, sent)
     refused, done = replica.apply(item(sent, sequence), replica.next("INSERT INTO t VALUES (1)", low_water=1))
     assert (refused.status, done.status) == (Status.ERROR, Status.DONE)
-    assert replica.machine.lineage == bytes(16)
+    assert replica.machine.state.lineage == bytes(16)
 
 
 def test_the_archive_is_begun_once_survives_a_restore_and_is_another_one_after_a_recovery(
@@ -305,11 +305,11 @@ def test_a_fault_in_the_midst_of_taking_it_over_leaves_the_former_content(
             replica.apply(item(sent, sequence), solo=True)
     assert calls
     assert replica.rows("SELECT a FROM t") == [(1,)]
-    assert (replica.machine.digest, replica.machine.lineage) == (digest, bytes(16))
+    assert (replica.machine.digest, replica.machine.state.lineage) == (digest, bytes(16))
     replica.restart()
     assert replica.rows("SELECT a FROM t") == [(1,)]
     assert replica.apply(item(sent, sequence), solo=True)[0].status is Status.DONE
-    assert replica.machine.lineage == LINEAGE
+    assert replica.machine.state.lineage == LINEAGE
     assert replica.rows("SELECT count(*) FROM u") == [(2,)]
 
 

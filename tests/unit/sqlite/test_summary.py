@@ -12,9 +12,9 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
     with_seen,
 )
-from django_raftsqlite.sqlite.replay.parts import Parted, encode_parted
+from django_raftsqlite.sqlite.replay.aborts import RequestSummary, requests_in
+from django_raftsqlite.sqlite.replay.parts import Parted, encode_part
 from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
-from django_raftsqlite.sqlite.replay.summary import RequestSummary, requests_in
 
 from .replay import ORIGIN, open_origin, transaction
 
@@ -25,7 +25,7 @@ def test_each_request_is_told_with_its_place_and_its_first_statement() -> None:
     items = (
         open_origin(),
         transaction(1, "UPDATE t\n   SET a = 1", "DELETE FROM t"),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_part(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
         transaction(2, "SELECT " + "1" * 1000),
     )
     first, second, third = requests_in(encode_entry(Entry(0, items)))

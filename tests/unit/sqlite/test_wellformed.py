@@ -23,7 +23,7 @@ from django_raftsqlite.sqlite.entry import (
     Statement,
     with_seen,
 )
-from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part, encode_parted
+from django_raftsqlite.sqlite.replay.parts import Part, Parted, encode_part
 from django_raftsqlite.sqlite.replay.restoring import Restore, encode_restore
 from django_raftsqlite.sqlite.replay.wellformed import check_item
 from tests.fuzz.fuzzing import damaged
@@ -53,11 +53,11 @@ PARTED = Parted(REQUEST, 1, 700_000, 2, b"h" * 32)
     [
         (ItemKind.TRANSACTION, encode_transaction(TRANSACTION)),
         (ItemKind.PART, encode_part(Part(REQUEST, 1, 8, 0, b"data"))),
-        (ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)),
+        (ItemKind.PARTED_TRANSACTION, encode_part(PARTED)),
         with_seen(
             Item(ItemKind.TRANSACTION, encode_transaction(TRANSACTION)), SeenChanges(ChangeFormat.RECORDED, b"d" * 16)
         ),
-        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_parted(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
+        with_seen(Item(ItemKind.PARTED_TRANSACTION, encode_part(PARTED)), SeenChanges(ChangeFormat.COUNTED, b"")),
     ],
 )
 def test_what_is_sent_is_well_formed_and_nothing_like_it_is(kind: ItemKind, payload: bytes) -> None:
@@ -136,7 +136,7 @@ def test_whatever_is_damaged_is_refused_by_a_value_error_or_is_still_sound() -> 
     ("kind", "payload", "solo", "reason"),
     [
         (ItemKind.PART, encode_part(Part(REQUEST, 1, 8, 0, "text")), False, "must be bytes"),
-        (ItemKind.PARTED_TRANSACTION, encode_parted(PARTED._replace(sha256="text")), False, "must be bytes"),
+        (ItemKind.PARTED_TRANSACTION, encode_part(PARTED._replace(sha256="text")), False, "must be bytes"),
         (ItemKind.RESTORE, encode_restore(Restore(PARTED, b"l" * 16)), False, "must be alone"),
         (ItemKind.RESTORE, encode_restore(Restore(PARTED._replace(size=-1), b"l" * 16)), True, "out of range"),
         (ItemKind.LOCK, b"", True, "must not have the solo flag"),
