@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from django_raftsqlite.jobs import once
+from django_raftsqlite.management.verbs import once
 from django_raftsqlite.sqlite.cleanup import Cleanup, cleanup_in
 from django_raftsqlite.sqlite.entry import Item, LoggedTransaction, RequestId, Statement
 from django_raftsqlite.sqlite.replay.parts import PART_BYTES, encode_pieces
