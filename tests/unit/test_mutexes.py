@@ -28,7 +28,7 @@ EXEMPT_FUNCTIONS = {
     "node/apply/speculation.py reserve": "the loop thread",
     "node/backends.py _host_or_attach": "a FolderLock",
     "node/cluster/lease.py next_to_yield": "the watcher's thread",
-    "node/start/recovery.py _lock": "a FolderLock",
+    "node/start/recovery.py _stopped": "a FolderLock",
     "sqlite/forking.py _before": "the hook after the fork releases it",
     "node/threads.py __init__": "a Signal is no mutex",
     "node/threads.py wait": "a Signal is no mutex",

@@ -149,7 +149,7 @@ def test_a_node_takes_over_all_that_a_copy_holds_and_goes_on_from_there(nodes: l
         node.fill(10)
     assert b.read("SELECT count(*) FROM t") == [(2011,)]
     for name in ("base", "digest", "applied_index", "applied_term", "lineage"):
-        assert getattr(a.machine, name) == getattr(b.machine, name)
+        assert getattr(a.machine.state, name) == getattr(b.machine.state, name)
     assert b.machine.outcome(RequestId(ORIGIN, 2)) == a.machine.outcome(RequestId(ORIGIN, 2)) is not None
     with pytest.raises(apsw.SQLError, match="no such table: other"):
         b.read("SELECT * FROM other")
