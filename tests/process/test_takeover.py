@@ -161,11 +161,10 @@ def test_a_write_whose_answer_is_lost_on_its_way_succeeds_and_is_there_once(
         leader = wait_until("all nodes agree on a leader", cluster.agreed_leader)
         author = next(node for node in cluster if node is not leader)
         assert author.worker is not None
+        author.call("create", text="its origin is open")  # the second author may be the restarted leader
         if text == "commit":
             author.call("begin")
             author.call("create", text=text)
-        else:
-            author.call("create", text="its origin is open")
         network.hold(leader.address, author.address)
         answer = author.worker.send(text, **({"text": text} if text == "create" else {}))
         wait_until("the leader has applied it", partial(leader.call, "count", text=text))
@@ -180,7 +179,7 @@ def test_a_write_whose_answer_is_lost_on_its_way_succeeds_and_is_there_once(
             leader.start()
     cluster.converge()
     for node in cluster:
-        assert sorted(node.call("texts")) == ["commit", "create", "its origin is open"]
+        assert sorted(node.call("texts")) == ["commit", "create", *["its origin is open"] * 2]
     check_files(cluster.nodes)
 
 
