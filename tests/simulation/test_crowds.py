@@ -290,7 +290,7 @@ def test_a_statement_that_has_to_start_over_again_and_again_ends_at_its_deadline
         for _ in range(3):
             keep_busy(cluster, cluster.first, pay)
             cluster.let_pass(0.2)
-        newest = "DELETE FROM created WHERE id = (SELECT max(id) FROM created) RETURNING id"
+        newest = "DELETE FROM created WHERE id + 1 > (SELECT max(id) FROM created) RETURNING id"
         chaser = cluster.begin(cluster.second, atomic(cluster, newest))
         cluster.wait(lambda: chaser.over, 4.0, "the statement has ended")
         assert isinstance(chaser.result, LeaseTimeout)
