@@ -84,7 +84,10 @@ def start_thread(thread: threading.Thread) -> None:
                 raise RuntimeError("can't start new thread: it has ended at once")
 
         started.wait = wait_briefly
-    thread.start()
+    try:
+        thread.start()
+    except KeyError as error:  # start() has cleaned up after an interruption, and the new thread was quicker
+        raise error.__context__ or error from None
 
 
 def log_shortage(work: str, cause: object) -> None:

@@ -537,14 +537,14 @@ class Applier:
         self.promised = 0
         self._verdict = verdict
         try:
-            if index > self._machine.applied_index and self.confirmation.must_wait(index, payload):
-                self._unconfirmed = True
-                return False
             aborts = {} if verdict is None else aborts_in((each.index, each.payload) for each in verdict.carried)
             pause = self._attempts.pause(index)
             if pause and self._attempts.position not in _positions(aborts):
                 self._backoff.failed(pause)
                 self._wait_after_crashes(index, payload, pause)
+                return False
+            if index > self._machine.applied_index and self.confirmation.must_wait(index, payload):
+                self._unconfirmed = True
                 return False
             if verdict is None and self.stuck is not None:
                 self._reserve.make()  # otherwise this attempt would fill the disk space released for an abort

@@ -124,7 +124,7 @@ class SqliteMove(NodePart):
         decided = confirmation.decides
         confirmation.decides = waited and all(each["applied"] <= applied for each in sound)
         if confirmation.decides and not decided and self._applier.busy:
-            self._applier.try_again()
+            self._try_again()
         if now >= self._ask_due:
             self._ask_due = now + ASK_INTERVAL_SECONDS
             for peer in sorted(view.connected & voters):
@@ -142,12 +142,17 @@ class SqliteMove(NodePart):
             for index, digest in message["digests"]:
                 known[int(index)] = known.get(index, frozenset()) | {bytes(digest)}
             if known.get(stuck_at) != before:
-                applier.try_again()
+                self._try_again()
             elif applier.busy:
                 applier.call(lambda: None)
             self._next = max(self._next, int(message["index"]) + 1)
             if self._next < applier.applied.index + KEPT:
                 self._raft.send(peer, DigestExchange(type="node.digests_wanted", index=self._next))
+
+    def _try_again(self) -> None:
+        """End the applier's wait, unless that follows a request's failure, which may have crashed processes."""
+        if (stuck := self._applier.stuck) is None or stuck.work is None:
+            self._applier.try_again()
 
     def _answer(self) -> None:
         applier = self._applier
