@@ -14,6 +14,7 @@ from django_raftsqlite.node.log.retention import Maintenance
 from django_raftsqlite.status import Demands, obstacles
 from django_raftsqlite.verdict import findings_of
 
+from .scenario import Fault
 from .scripted import scripted
 from .versions import ODD, OLD, THIRD
 from .world import Violation
@@ -214,3 +215,16 @@ def test_a_majority_without_a_reference_member_goes_on_and_that_member_follows_w
             cluster.wait(lambda: cluster.checks.snapshots > 0, 30.0, "it has a copy")
         settle(cluster)
         assert {rows(cluster, each) for each in cluster.machines} == {(1, 1)}
+
+
+def test_a_write_that_ends_processes_is_aborted_although_no_member_has_the_reference():
+    with scripted(differing=1) as cluster:
+        cluster.poisons.add(Fault(0.0, "poison", -1, amount=0.6), "deadly")
+        cluster.begin(cluster.first, lambda connection: connection.execute(WRITE))
+        cluster.wait(lambda: cluster.poisons.deaths, 5.0, "the write has ended a process")
+        for machine in cluster.machines:
+            cluster.versions.install(machine, THIRD)
+            machine.boot()
+        settle(cluster)
+        assert cluster.poisons.aborts == 1
+        assert cluster.poisons.deaths <= 3 * len(cluster.machines)
