@@ -7,15 +7,16 @@ from unittest import mock
 import pytest
 
 from django_raftsqlite.exceptions import Error
-from django_raftsqlite.node.apply import sqlite_move
+from django_raftsqlite.node.apply import attempts, sqlite_move
 from django_raftsqlite.node.apply.confirmation import REPEATED_SECONDS, Confirmation
 from django_raftsqlite.node.integrity import divergence
 from django_raftsqlite.node.log.retention import Maintenance
 from django_raftsqlite.status import Demands, obstacles
 from django_raftsqlite.verdict import findings_of
 
-from .scenario import Fault
+from .scenario import Fault, for_versions
 from .scripted import scripted
+from .simulation import run
 from .versions import ODD, OLD, THIRD
 from .world import Violation
 
@@ -218,7 +219,9 @@ def test_a_majority_without_a_reference_member_goes_on_and_that_member_follows_w
 
 
 def test_a_write_that_ends_processes_is_aborted_although_no_member_has_the_reference():
-    with scripted(differing=1) as cluster:
+    real = {name: getattr(attempts, name) for name in ("FIRST_PAUSE_SECONDS", "MAX_PAUSE_SECONDS")}
+    with scripted(differing=1) as cluster, mock.patch.multiple(attempts, **real):
+        cluster.poisons.moved = cluster.poisons._abort_records.add  # without further faults, or `raft retry`
         cluster.poisons.add(Fault(0.0, "poison", -1, amount=0.6), "deadly")
         cluster.begin(cluster.first, lambda connection: connection.execute(WRITE))
         cluster.wait(lambda: cluster.poisons.deaths, 5.0, "the write has ended a process")
@@ -228,3 +231,15 @@ def test_a_write_that_ends_processes_is_aborted_although_no_member_has_the_refer
         settle(cluster)
         assert cluster.poisons.aborts == 1
         assert cluster.poisons.deaths <= 3 * len(cluster.machines)
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(302, id="a deadly request, while the members await the digest"),
+        pytest.param(502, id="all have left the reference, and only the leader cannot apply the next entry"),
+        pytest.param(640, id="a second request of an entry must be aborted, while a member awaits the digest"),
+    ],
+)
+def test_a_move_gets_past_an_entry_that_some_cannot_apply(seed):
+    assert run(for_versions(seed)).violation is None

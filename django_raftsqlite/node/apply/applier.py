@@ -545,6 +545,8 @@ class Applier:
                 return False
             if index > self._machine.applied_index and self.confirmation.must_wait(index, payload):
                 self._unconfirmed = True
+                if self.stuck is not None and self.stuck.held:
+                    self._clear_stuck()
                 return False
             if verdict is None and self.stuck is not None:
                 self._reserve.make()  # otherwise this attempt would fill the disk space released for an abort

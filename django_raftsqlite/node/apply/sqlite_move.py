@@ -109,7 +109,7 @@ class SqliteMove(NodePart):
                 self.backups.emit(switched)
 
     def _watch(self, view: RaftView, reports: Mapping[str, MemberReport], reference: str, *, leads: bool) -> None:
-        """Tell the confirmation whether a digest is to be expected, or whether this leader must do without."""
+        """Tell the confirmation whether a digest is to be expected, or whether this node must do without."""
         confirmation, applied, now = self._confirmation, self._applier.applied.index, monotonic()
         voters = view.members.voters
         sound = [r for each, r in reports.items() if each in voters and not (r.get("failed") or r.get("suspect"))]
@@ -117,8 +117,10 @@ class SqliteMove(NodePart):
         witnesses = [each for each in able if each.get("build") == reference]
         if any(each["applied"] <= applied for each in witnesses) or any(each.get("applying") for each in able):
             confirmation.expected = now
-        others = {each for each, build in self._builds(view, reports).items() if build != reference}
-        unaided = leads and not witnesses and view.members.quorum(others)
+        builds = self._builds(view, reports)
+        others = {each for each, build in builds.items() if build != reference}
+        alike = all(builds.get(each) == confirmation.build for each in voters)  # any of them has the leader's result
+        unaided = (leads or alike) and not witnesses and view.members.quorum(others)
         self._unaided_since = min(self._unaided_since, now) if unaided else inf
         waited = unaided and (others >= voters or now - self._unaided_since > DECIDE_AFTER_SECONDS)
         decided = confirmation.decides
