@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from django_raftsqlite.node import host
 from django_raftsqlite.node.apply.confirmation import Confirmation
+from django_raftsqlite.sqlite.replay.machine import StateMachine
 from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
 
 from .world import Violation
@@ -26,7 +27,8 @@ class Versions:
 
     The checks require that all members commit the same, which is more than any client can see. The design has one
     exception, in which a leader applies entries unconfirmed. That is checked to happen only if a majority has left
-    the reference. The leader then computes what the reference would, unless a test sets ``forks``.
+    the reference, or on a follower if all voters have. The node then computes what the reference would, unless a test
+    sets ``forks``.
 
     ``differences`` counts the results that were rolled back, ``unconfirmed`` those entries, and ``switches`` has the
     log indexes at which the reference changed.
@@ -50,6 +52,11 @@ class Versions:
         simulation = self._simulation
         run, in_savepoint = TransactionRunner.run, TransactionRunner._run_in_savepoint
         on_difference, confirm = Confirmation.on_difference, Confirmation._confirm
+        apply = StateMachine.apply
+
+        def applying(machine: Any, *arguments: Any, **keywords: Any) -> Any:
+            machine._runner.reference = machine.latest.reference.build  # a switch counts from the next entry on
+            return apply(machine, *arguments, **keywords)
 
         def running(runner: Any, *arguments: Any, state: Any, **keywords: Any) -> Any:
             runner.version = self._version_of(runner, state)
@@ -75,6 +82,7 @@ class Versions:
 
         return [
             (host, "sqlite_build", lambda _: simulation.machine_of_process(simulation.world.process).sqlite),
+            (StateMachine, "apply", applying),
             (TransactionRunner, "run", running),
             (TransactionRunner, "_run_in_savepoint", planted),
             (Confirmation, "on_difference", counted),
@@ -90,7 +98,7 @@ class Versions:
                     return machine.sqlite
                 if not confirmation.decides and confirmation.is_ready(state.applied_index):
                     return machine.sqlite if confirmation.reference else OLD
-        return state.reference.build
+        return getattr(runner, "reference", state.reference.build)
 
     def _check_unconfirmed(self, machine: Machine, reference: str) -> None:
         self.unconfirmed += 1
@@ -99,7 +107,8 @@ class Versions:
         others = {each.address for each in simulation.machines if each.sqlite != reference}
         others |= {each.address for each, moment in self._moved.items() if moment > recently}
         has_led = machine.address in simulation.checks.leaders.values()
-        if not (has_led and any(each.quorum(others) for each in machine.log._configurations)):
+        configurations = machine.log._configurations
+        if not any(each.quorum(others) if has_led else each.voters <= others for each in configurations):
             raise Violation(f"{machine.address} applies an entry unconfirmed, and only {others} lack {reference}")
 
     def finish(self, seconds: float) -> None:
