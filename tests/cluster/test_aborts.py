@@ -27,29 +27,10 @@ from django_raftsqlite.sqlite.replay import transactions
 from django_raftsqlite.sqlite.replay.parts import PartTable
 from django_raftsqlite.sqlite.replay.transactions import TransactionRunner
 from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, statement, write
+from tests.support.poison import POISON, Poison
 
-POISON = "INSERT INTO t VALUES ('poison')"
 ENDLESS = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
 ROWS = "SELECT x FROM t"
-
-
-class Poison:
-    """The members whose numbers are not in ``immune`` cannot execute POISON."""
-
-    def __init__(self, monkeypatch):
-        self.immune = set()
-        self.error = MemoryError
-        self.configs = []
-        run = TransactionRunner._run_statement
-
-        def poisoned(runner, position, statement, *arguments):
-            names = {str(self.configs[number].name) for number in self.immune}
-            if statement.sql == POISON and runner._connection.filename not in names:
-                runner.statement = statement.sql
-                raise self.error()
-            return run(runner, position, statement, *arguments)
-
-        monkeypatch.setattr(TransactionRunner, "_run_statement", poisoned)
 
 
 @pytest.fixture

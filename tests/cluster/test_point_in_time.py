@@ -27,12 +27,10 @@ from django_raftsqlite.exceptions import WriteAborted
 from django_raftsqlite.node.api import ArchiveConfig
 from django_raftsqlite.node.log import archive
 from django_raftsqlite.node.registry import close_node
+from tests.support import poison
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 from tests.support.seeds import choose_seed
 from tests.support.shortages import fails_once
-
-from . import test_aborts
-from .test_aborts import Poison
 
 MOMENTS = 20
 
@@ -399,8 +397,8 @@ def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatc
     back_up(trio, trio.leader(), place)
     write(trio.nodes[0], "INSERT INTO t VALUES (1, 'before')")
     with monkeypatch.context() as patched:
-        Poison(patched)
-        patched.setattr(test_aborts, "POISON", "INSERT INTO t VALUES (2, 'poison')")
+        poison.Poison(patched)
+        patched.setattr(poison, "POISON", "INSERT INTO t VALUES (2, 'poison')")
         patched.setattr(archive, "SEGMENT_BYTES", 1)
         if early:
             patched.setattr(
@@ -409,7 +407,7 @@ def test_a_restore_leaves_out_an_aborted_write(trio, place, tmp_path, monkeypatc
                 lambda self, first, view: self._driver.entries(first, view.commit_index, 1),
             )
         with pytest.raises(WriteAborted):
-            write(trio.nodes[0], test_aborts.POISON)
+            write(trio.nodes[0], poison.POISON)
         write(trio.nodes[0], "INSERT INTO t VALUES (3, 'after')")
         end = archived(trio)
     status, path = trio.nodes[0].status(), tmp_path / "moment"

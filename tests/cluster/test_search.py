@@ -16,7 +16,7 @@ from django_raftsqlite.postgresql.functions.search import configurations
 from django_raftsqlite.sqlite.determinism import stemmer
 from django_raftsqlite.sqlite.determinism.capabilities import c_functions_of_statement
 from django_raftsqlite.sqlite.replay.execution import result_of
-from tests.cluster.test_agreement import Machines
+from tests.support.machines import Machines
 from tests.support.nodes import DEADLINE, Cluster, cluster, eventually, read, write
 from tests.support.search_comparison import local_connection
 

@@ -14,7 +14,7 @@ import pytest
 from django.conf import settings
 
 from tests.process.cluster import Cluster, wait_until
-from tests.process.test_jobs import Processes, numbers
+from tests.process.job_workers import Processes, numbers
 
 settings.configure(DATABASES={"default": {}})  # The report of the run reads this setting.
 

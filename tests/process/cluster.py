@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -498,3 +499,19 @@ def check_files(nodes: Sequence[ClusterNode]) -> None:
             differences = [f"  only {first}: {line[:300]}" for line in sorted(mine - theirs)[:10]]
             differences += [f"  only {address}: {line[:300]}" for line in sorted(theirs - mine)[:10]]
             raise AssertionError("\n".join([f"the files of {first} and {address} differ:", *differences]))
+
+
+def write_until_accepted(node: ClusterNode, text: str) -> float:
+    """Seconds until the node acknowledged a write."""
+    began = time.monotonic()
+    refusals = "Unavailable", "CommitOutcomeUnknown", "TransactionConflict", "LeaseTimeout"
+    write = partial(node.call, "create", text=text)
+    until_accepted(f"{node} accepts a write", write, *refusals)
+    return time.monotonic() - began
+
+
+def roles(cluster: Cluster) -> tuple[ClusterNode, ClusterNode, ClusterNode]:
+    """The leader and the two followers."""
+    leader = cluster.wait_leader()
+    one, other = cluster.followers()
+    return leader, one, other

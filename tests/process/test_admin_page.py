@@ -10,7 +10,6 @@ import http.client
 import json
 import os
 import re
-import shutil
 import signal
 import threading
 import time
@@ -22,17 +21,13 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.support.deadlines import scaled
-
+from .chromium import CHROMIUM, TIMEOUT_MS
 from .running import NODES, Cluster, start, until
 
 __all__ = ["start"]
 
-CHROMIUM = os.environ.get("RAFTSQLITE_CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
 PICTURES = os.environ.get("RAFTSQLITE_SCREENSHOTS") == "1"
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
-TIMEOUT_MS = scaled(30_000)
-"""Milliseconds."""
 HISTORY = 150.0
 """Seconds of writes before a picture is taken."""
 PATH = "/admin/django_raftsqlite/raft/"

@@ -15,9 +15,9 @@ import pytest
 import yaml
 
 from django_raftsqlite.management.init.certificates import init_authority, issue_certificate
+from tests.support.deploy_files import command_of_image
 from tests.support.ports import free_ports
 from tests.support.printing import Printing
-from tests.unit.test_deploy import command_of_image
 
 from .cluster import ROOT, TESTPROJECT
 from .running import until

@@ -12,8 +12,8 @@ from playwright.sync_api import expect, sync_playwright
 
 from tests.support.ports import free_range
 
+from .chromium import CHROMIUM, TIMEOUT_MS
 from .running import NODES, TESTPROJECT, Cluster, until
-from .test_admin_page import CHROMIUM, TIMEOUT_MS
 
 pytestmark = [
     pytest.mark.soak,

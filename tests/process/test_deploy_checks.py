@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from .hosts import Failed
-from .test_whole_stack import FIRST, Site, site  # noqa: F401
+from .tutorial import FIRST, Tutorial, site
+
+__all__ = ["site"]
 
 DEPLOY = "sh machines/deploy.sh --no-start"
 SETTINGS = """
@@ -38,7 +40,7 @@ ACCIDENTS = {
 
 
 @pytest.mark.timeout(600)
-def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Site) -> None:  # noqa: F811
+def test_a_checkout_does_no_harm_silently_and_needs_no_secrets(site: Tutorial) -> None:
     def installed() -> str:
         return site.hosts.run("cat /etc/shop/* | cksum; find /srv/shop -type f | sort | xargs cksum", on=FIRST)
 

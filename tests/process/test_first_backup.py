@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from .test_older_releases import SITE
+from .archiving_site import SITE
 
 
 def test_a_backup_that_starts_the_node_waits_until_the_archive_has_begun(tmp_path):

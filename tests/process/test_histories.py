@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import random
-import time
-from collections import Counter
-from dataclasses import replace
 
 import pytest
 
-from tests.support.history import Append, Audit, Operation, Read, Transfer, check_bank, check_lists, report
+from tests.support.history import Append, Audit, Operation, Read, Transfer
 
 from .chaos import Chaos
-from .cluster import Cluster, Worker, check_files, until_accepted
 from .conftest import NewCluster
-from .keys import NOTE, keys_until
+from .history_checks import ACCOUNTS, check_history
+from .keys import keys_until
 from .namespaces import Namespaces
 from .proxy import Network
 
-ACCOUNTS = 6
-OPENING_BALANCE = 1000
 THREADS = 4
 
 
@@ -47,54 +42,6 @@ def test_writes_are_strictly_serializable_and_applied_exactly_once_whatever_happ
     check_that_much_was_seen(chaos.history())
 
 
-def check_history(chaos: Chaos, keys: list[str], state: dict[str, object]) -> None:
-    """Check that all operations fit one order, which ends with what each process reads now, in equal files."""
-    history = chaos.history()
-    final = [looked(f"final of {worker.pid}", worker, keys) for worker in chaos.processes()]
-
-    print_figures(chaos, history, state)
-    record = chaos.record()
-    assert not record.wrong, record.wrong[:10]
-    anomalies = check_lists([*history, *final]) + check_money(chaos.cluster, history)
-    assert not anomalies, report(anomalies)
-    check_files_at_rest(chaos.cluster)
-
-
-def check_files_at_rest(cluster: Cluster) -> None:
-    """Compare the files. They are read one after the other, so an entry in between, as of an election, voids that."""
-    while True:
-        before = cluster.converge()
-        try:
-            return check_files(cluster.nodes)
-        except AssertionError:
-            if cluster.converge() == before:
-                raise
-
-
-def looked(name: str, worker: Worker, keys: list[str]) -> Operation:
-    """All lists, read by the test itself."""
-    invoked = time.monotonic_ns()
-    found = until_accepted(name, lambda: worker.call("lists", keys=keys, level="leader", wait=60), "Unavailable")
-    steps = tuple(Read(key, tuple(values)) for key, values in found.items())
-    return Operation(name, name, name, invoked, time.monotonic_ns(), "ok", steps)
-
-
-def check_money(cluster: Cluster, history: list[Operation]) -> list[object]:
-    """The transfers left notes, by which the unknown ones are known, and the balances are their sum, on each node."""
-    bank = [
-        replace(operation, name=operation.how.split()[1]) if operation.how.startswith(NOTE) else operation
-        for operation in history
-        if any(isinstance(step, Transfer | Audit) for step in operation.steps)
-    ]
-    opening = {f"account {n}": OPENING_BALANCE for n in range(ACCOUNTS)}
-    found: list[object] = []
-    for node in cluster:
-        final = {name: held for name, held in node.call("balances").items() if name in opening}
-        notes = [text.removeprefix(NOTE) for text in node.call("texts")]
-        found += check_bank(bank, opening, final, notes)
-    return found
-
-
 def check_that_much_was_seen(history: list[Operation]) -> None:
     """A test whose operations all failed would find nothing."""
     done = [operation for operation in history if operation.outcome == "ok"]
@@ -103,15 +50,3 @@ def check_that_much_was_seen(history: list[Operation]) -> None:
         assert number >= least, f"only {number} {kind.__name__}s were acknowledged"
     nodes = {operation.node for operation in done}
     assert len(nodes) == 3, f"only {nodes} acknowledged anything"
-
-
-def print_figures(chaos: Chaos, history: list[Operation], state: dict[str, object]) -> None:
-    """What was done, and what became of it."""
-    outcomes = Counter(operation.outcome for operation in history)
-    reasons = Counter(
-        operation.detail.split(":")[0] or "process killed" for operation in history if operation.outcome != "ok"
-    )
-    unknown = Counter(operation.detail[:100] for operation in history if operation.outcome == "unknown")
-    print(f"{len(history)} operations: {dict(outcomes)}; not ok: {dict(reasons)}; version {state['version']}")
-    print(f"faults: {dict(chaos.disturbed)}")
-    print(f"unknown: {dict(unknown)}")

@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import random
 import signal
-import sys
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,49 +15,17 @@ import pytest
 from tests.support.deadlines import scaled
 from tests.support.printing import Printing
 
-from .cluster import ROOT, Cluster, ClusterNode, check_files, node_environment, wait_until
+from .cluster import Cluster, ClusterNode, check_files, wait_until
 from .conftest import NewCluster
+from .job_workers import DEADLINE, SOAK, Processes, numbers
 
 pytest.importorskip("django_tasks_db")
 
-SOAK = "RAFTSQLITE_SOAK_SECONDS" in os.environ
 TASKS = 1000 if SOAK else 40
 TASKS_UNDER_FAULTS = int(os.environ.get("RAFTSQLITE_TASKS", "10000" if SOAK else "60"))
-DEADLINE = 900.0 if SOAK else 60.0
 WORKERS = 2  # of each node
 LEASE = 3
 STATUSES = "SELECT status, count(*) FROM django_tasks_database_dbtaskresult GROUP BY status"
-
-
-class Processes:
-    """Processes of the nodes' machines, with the queue in their settings."""
-
-    def __init__(self, settings: str = "jobs_settings", **options: bool) -> None:
-        self._variables = {"DJANGO_SETTINGS_MODULE": f"tests.process.{settings}"}
-        self._options = options
-        self._started: list[Printing] = []
-
-    def start(self, node: ClusterNode, *command: str) -> Printing:
-        process = Printing(
-            [sys.executable, "-m", *command],
-            folder=ROOT,
-            environment=node_environment(
-                {**node.settings, "OPTIONS": node.settings["OPTIONS"] | self._options}, self._variables
-            ),
-            deadline=DEADLINE,
-            own_session=True,
-        )
-        self._started.append(process)
-        return process
-
-    def run(self, node: ClusterNode, *command: str) -> None:
-        """Run it to its end, without an error."""
-        process = self.start(node, *command)
-        assert process.wait() == 0, "\n".join(process.lines)
-
-    def close(self) -> None:
-        for process in self._started:
-            process.close()
 
 
 @pytest.fixture
@@ -76,10 +43,6 @@ def cluster(request: pytest.FixtureRequest, new_cluster: NewCluster, processes: 
     processes.run(cluster[0], "django", "migrate", "--run-syncdb", "--verbosity=0", "django_tasks_database")
     cluster.converge()
     return cluster
-
-
-def numbers(place: Path) -> Sequence[int]:
-    return [int(line) for line in place.read_text().splitlines()] if place.exists() else []
 
 
 @pytest.mark.soak

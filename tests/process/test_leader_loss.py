@@ -7,26 +7,23 @@ import subprocess
 import sys
 import threading
 import time
-from functools import partial
 
 import pytest
 
 from tests.support.marks import soak
 
-from .cluster import TESTPROJECT, Cluster, ClusterNode, check_files, node_environment, until_accepted, wait_until
+from .cluster import (
+    TESTPROJECT,
+    Cluster,
+    ClusterNode,
+    check_files,
+    node_environment,
+    wait_until,
+    write_until_accepted,
+)
 
-DEADLINE = 30.0
 """Seconds; how long it took is printed."""
 ROUNDS = 3
-
-
-def write_until_accepted(node: ClusterNode, text: str) -> float:
-    """Seconds until the node acknowledged a write."""
-    began = time.monotonic()
-    refusals = "Unavailable", "CommitOutcomeUnknown", "TransactionConflict", "LeaseTimeout"
-    write = partial(node.call, "create", text=text)
-    until_accepted(f"{node} accepts a write", write, *refusals, timeout=DEADLINE)
-    return time.monotonic() - began
 
 
 @pytest.mark.timeout(300)

@@ -20,10 +20,10 @@ from tests.support.seeds import SOAK
 
 from .cluster import Cluster, wait_until
 from .conftest import NewCluster
+from .history_checks import ACCOUNTS, check_history
 from .keys import keys_until
 from .namespaces import Namespaces, NotAllowed
 from .network_faults import ALL_FAULTS, BASIC_FAULTS, RECOVERY_SECONDS, NetworkChaos
-from .test_histories import ACCOUNTS, check_history
 
 TIMEOUT_SECONDS = 1200 + float(os.environ.get("RAFTSQLITE_SOAK_SECONDS", "0"))
 

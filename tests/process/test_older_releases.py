@@ -36,6 +36,7 @@ from tests.support.archives import PREVIOUS, extract_all, unpacked
 from tests.support.nodes import eventually
 from tests.support.ports import free_ports
 
+from .archiving_site import SITE
 from .backed_up_site import ALONE as ALONE_SITE
 from .backed_up_site import Site, directory, readable
 
@@ -47,25 +48,6 @@ PRESENT = Path(__file__).parents[2]
 (FOURTH,) = FIXTURES.glob("format4/*.whl")
 
 ALONE = ("localhost", "localhost", "")
-
-SITE = """
-import sys, json, django
-from django.conf import settings
-folder = sys.argv[1]
-storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": folder + "/storage"}}
-settings.configure(SECRET_KEY="x" * 50, USE_TZ=True, INSTALLED_APPS=["django_raftsqlite"],
-    STORAGES={"default": storage, "staticfiles": storage, "backups": storage},
-    DATABASES={"default": {"ENGINE": "django_raftsqlite", "NAME": folder + "/db.sqlite3",
-        "OPTIONS": {"archive": {"storage": "backups", "interval": 0.2}}}})
-django.setup()
-from django.core.management import call_command
-from django.db import connection
-for words in json.loads(sys.argv[2]):
-    call_command(*words)
-connection.ensure_connection()
-for sql in json.loads(sys.argv[3]):
-    print(json.dumps(connection.connection.execute(sql).fetchall(), default=bytes.hex))
-"""
 
 
 class Node:

@@ -10,12 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from .chaos import Chaos
-from .cluster import Cluster, ClusterNode, check_files, wait_until
+from .cluster import Cluster, ClusterNode, check_files, wait_until, write_until_accepted
 from .conftest import NewCluster
 from .namespaces import Namespaces
 from .proxy import Network
-from .test_leader_loss import write_until_accepted
-from .test_transfers import ACCOUNTS, expected_balances
+from .transfers import ACCOUNTS, expected_balances
 
 
 @pytest.mark.timeout(1200)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.marks import soak
 
-from .cluster import Cluster, ClusterNode, RemoteError, Worker, until_accepted, wait_until
+from .cluster import Cluster, ClusterNode, RemoteError, Worker, roles, until_accepted, wait_until
 from .conftest import NewCluster
 from .proxy import Network
 
@@ -178,13 +178,6 @@ def test_a_node_that_is_cut_off_serves_bounded_reads_as_long_as_it_may_and_no_lo
         )
         assert worker.call("newest", level="bounded", max_staleness=0.001) >= acknowledged
     cluster.converge()
-
-
-def roles(cluster: Cluster) -> tuple[ClusterNode, ClusterNode, ClusterNode]:
-    """The leader and the two followers."""
-    leader = cluster.wait_leader()
-    one, other = cluster.followers()
-    return leader, one, other
 
 
 def misses(writer: ClusterNode, reader: ClusterNode, level: str) -> int:

@@ -9,21 +9,19 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
+from contextlib import contextmanager
 
 import pytest
 
 from tests.versions.pairs import NEWEST, OLDEST
 
-from . import test_whole_stack as steps
 from .cluster import wait_until
-from .debian_hosts import DebianHosts, prepare
-from .hosts import DEADLINE, Failed
-from .test_whole_stack import FIRST, TUTORIAL, Site, blocks
+from .debian_tutorial import COMMIT, DEPLOY, DebianTutorial, debian, site
+from .hosts import DEADLINE
+from .tutorial import FIRST, TUTORIAL, Tutorial, deploy, renew_a_certificate, replace_a_machine
 
-DEPLOY = "sh machines/deploy.sh"
-COMMIT = "git add --all; git -c user.name=owner -c user.email=owner@example.com commit --quiet --message release"
+__all__ = ["debian", "site"]
+
 VALUES = ["p9(e3u!d6s)$xb8y#g2j@f7", "smtp://mail.example.com/?tls=1&timeout=5", "Corner Shop's"]
 
 pytestmark = [
@@ -33,25 +31,8 @@ pytestmark = [
 ]
 
 
-class DebianSite(Site):
-    version = " @ git+file://localhost/wheels/raftsqlite.git"
-    pins = ""
-
-    def install(self) -> None:
-        script = blocks(TUTORIAL, "The project")[0].replace("# on Django 5.2, also", "")
-        self.type(script.replace(" @ git+URL", self.version).replace("pip install", f"pip install {self.pins}"))
-
-    def fails(self, script: str, pattern: str) -> str:
-        with pytest.raises(Failed, match=f"(?s){pattern}") as caught:
-            self.type(script)
-        return str(caught.value)
-
-    def releases(self) -> set[tuple[int, str]]:
-        return {self.browser(f"{address}:8000").ask("/release/") for address in self.machines}
-
-
 @contextmanager
-def requests_succeed(site: Site, name: str) -> Iterator[None]:
+def requests_succeed(site: Tutorial, name: str) -> Iterator[None]:
     """A visitor asks the load balancer for a page ten times a second, and gets it every time."""
     statuses, over, browser, began = Counter(), threading.Event(), site.browser(), time.monotonic()
 
@@ -71,12 +52,12 @@ def requests_succeed(site: Site, name: str) -> Iterator[None]:
     site.check(name)
 
 
-def a_good_deploy(site: DebianSite) -> None:
-    steps.deploy(site)
+def a_good_deploy(site: DebianTutorial) -> None:
+    deploy(site)
     site.type(COMMIT)
 
 
-def a_release_that_does_not_load(site: DebianSite) -> None:
+def a_release_that_does_not_load(site: DebianTutorial) -> None:
     site.type("echo 'import a_missing_package' >>shop/wsgi.py; touch shop/added.py")
     said = site.fails(DEPLOY, "No module named 'a_missing_package'")
     assert said.count("has the previous release; it answers") == 3
@@ -84,28 +65,28 @@ def a_release_that_does_not_load(site: DebianSite) -> None:
     site.type("git checkout .; git clean --force")
 
 
-def a_release_whose_web_server_dies(site: DebianSite) -> None:
+def a_release_whose_web_server_dies(site: DebianTutorial) -> None:
     site.type("echo 'raise SystemExit(\"a wrong configuration\")' >gunicorn.conf.py")
     said = site.fails(DEPLOY, "web ended with exit status 1 with the new code.*a wrong configuration")
     assert said.count("has the previous release; it answers") == 3
     site.type("git clean --force")
 
 
-def a_release_whose_front_page_fails(site: DebianSite) -> None:
+def a_release_whose_front_page_fails(site: DebianTutorial) -> None:
     site.hosts.write("/root/shop/shop/urls.py", 'urlpatterns += [path("", lambda request: 1 / 0)]\n')
     assert site.fails(DEPLOY, "8000/ answers 500").count("has the previous release; it answers") == 3
     assert site.browser(f"{FIRST}:8000").ask("/")[0] == 404
     site.type("git checkout .")
 
 
-def a_rollback(site: DebianSite) -> None:
+def a_rollback(site: DebianTutorial) -> None:
     site.hosts.run("echo mine >/srv/shop/shop/migrations/notes.txt", on=FIRST)
     site.type(f"git checkout --quiet HEAD^; {DEPLOY}")
     assert {status for status, _ in site.releases()} == {404}
     assert site.hosts.run("ls /srv/shop/shop/migrations", on=FIRST).split() == ["notes.txt"]
 
 
-def variables_and_edits_on_a_machine(site: DebianSite) -> None:
+def variables_and_edits_on_a_machine(site: DebianTutorial) -> None:
     site.hosts.write("/etc/shop/environment", "BY_HAND=1\n", on="10.0.0.2")
     site.fails(DEPLOY, "10.0.0.2: edited on this machine: /etc/shop/environment")
     lines = [f'V0="{VALUES[0]}"', f"V1={VALUES[1]}", f'V2="{VALUES[2]}"', "BY_HAND=1", ""]
@@ -122,18 +103,18 @@ def variables_and_edits_on_a_machine(site: DebianSite) -> None:
         assert {"HOME=/srv/shop", "USER=shop", "LOGNAME=shop"} <= set(said.split())
 
 
-def a_new_machine(site: DebianSite) -> None:
-    steps.replace_a_machine(site)
+def a_new_machine(site: DebianTutorial) -> None:
+    replace_a_machine(site)
     assert "BY_HAND=1" in site.hosts.run("cat /etc/shop/environment", on="10.0.0.4")
     assert site.hosts.run("find /srv/shop/ -name .venvs -prune -o -name '*.key' -print", on="10.0.0.4") == ""
 
 
-def a_lost_disk(site: DebianSite) -> None:
+def a_lost_disk(site: DebianTutorial) -> None:
     site.hosts.run("systemctl stop shop; rm -r /var/lib/shop", on=FIRST)
     site.type(f"{DEPLOY} {FIRST}")
 
 
-def a_new_commit_of_the_same_version(site: DebianSite) -> None:
+def a_new_commit_of_the_same_version(site: DebianTutorial) -> None:
     site.hosts.run("git clone --quiet /wheels/raftsqlite.git package; cd package; git checkout --quiet -B next")
     site.hosts.run(f"cd package; echo '# next' >>django_raftsqlite/views.py; {COMMIT}")
     site.hosts.run("git clone --quiet --bare package /mnt/backups/package.git")
@@ -145,20 +126,7 @@ def a_new_commit_of_the_same_version(site: DebianSite) -> None:
         site.hosts.run("grep '^# next' /srv/shop/venv/lib/*/site-packages/django_raftsqlite/views.py", on=address)
 
 
-@pytest.fixture(scope="module")
-def debian() -> Path:
-    folder = Path(os.environ["RAFTSQLITE_DEBIAN"]).absolute()
-    prepare(folder)
-    return folder
-
-
-@pytest.fixture
-def site(tmp_path: Path, debian: Path) -> Iterator[DebianSite]:
-    with closing(DebianHosts(tmp_path, debian)) as hosts, ExitStack() as stack:
-        yield DebianSite(hosts, stack)
-
-
-def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianSite) -> None:
+def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(site: DebianTutorial) -> None:
     site.version = "==0.3.0"
     current = 'DATABASES["default"]["OPTIONS"] = {"reads": "current"}'
     (newer,) = (line for line in TUTORIAL.splitlines() if line.startswith('DATABASES["default"]["OPTIONS"]'))
@@ -182,7 +150,7 @@ def test_a_site_of_0_3_0_upgrades_with_its_own_folder_and_then_with_a_new_one(si
     site.fails("sh ../old/deploy.sh", "Is a directory.*was not changed")
 
 
-def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: DebianSite) -> None:
+def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: DebianTutorial) -> None:
     site.pins = f"apsw=={OLDEST.apsw}"
     site.follow_the_tutorial()
     site.check("the tutorial")
@@ -205,7 +173,7 @@ def test_a_site_moves_to_the_next_sqlite_and_back_and_no_request_fails(site: Deb
     assert not re.search("is stuck|is suspect|could confirm", site.hosts.journals(10**6))
 
 
-def test_deploys_on_real_systemd_lose_no_request(site: DebianSite) -> None:
+def test_deploys_on_real_systemd_lose_no_request(site: DebianTutorial) -> None:
     site.follow_the_tutorial()
     site.check("the tutorial")
     site.type(f"git init --quiet; printf 'venv\\n__pycache__\\n' >.gitignore; {COMMIT}")
@@ -217,7 +185,7 @@ def test_deploys_on_real_systemd_lose_no_request(site: DebianSite) -> None:
         a_rollback,
         variables_and_edits_on_a_machine,
         a_new_machine,
-        steps.renew_a_certificate,
+        renew_a_certificate,
         a_lost_disk,
         a_new_commit_of_the_same_version,
     ):

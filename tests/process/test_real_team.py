@@ -1,9 +1,8 @@
 """A team deploys a busy site on real Debian hosts, behind HAProxy and nginx at once: ``make real-deploy``."""
 
-# ruff: noqa: F811 - parameters are named after the imported fixture
-
 from __future__ import annotations
 
+import os
 import re
 import threading
 import time
@@ -13,11 +12,21 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import pytest
+
 from .cluster import wait_until
+from .debian_tutorial import COMMIT, DEPLOY, DebianTutorial, debian, site
 from .hosts import DEADLINE, WORKSTATION
-from .test_real_systemd import COMMIT, DEPLOY, DebianSite, debian, pytestmark, site  # noqa: F401
-from .test_whole_stack import FIRST
+from .tutorial import FIRST
 from .visitors import Browser
+
+__all__ = ["debian", "site"]
+
+pytestmark = [
+    pytest.mark.own_target("real-deploy"),
+    pytest.mark.skipif("RAFTSQLITE_DEBIAN" not in os.environ, reason="make real-deploy runs this test"),
+    pytest.mark.timeout(3600),
+]
 
 LAST = "10.0.0.3"
 BALANCERS = {"haproxy": WORKSTATION, "nginx": f"{WORKSTATION}:81"}
@@ -68,7 +77,7 @@ class Migration(migrations.Migration):
 DONE = 'print(*Order.objects.filter(done=True).values_list("name", flat=True))'
 
 
-def write_release(site: DebianSite, name: str) -> None:
+def write_release(site: DebianTutorial, name: str) -> None:
     """Add a column, a task, a script, and a template that needs a new URL."""
     site.type("mkdir -p shop/templates shop/static; rm -rf shop/templates/page.html static")
     for file, text in {
@@ -82,12 +91,12 @@ def write_release(site: DebianSite, name: str) -> None:
     site.type(f"venv/bin/python manage.py makemigrations shop --name {name}; {COLLECT}")
 
 
-def releases(site: DebianSite) -> list[str]:
+def releases(site: DebianTutorial) -> list[str]:
     return [site.browser(f"{address}:8000").ask("/page/")[1].partition(" ")[0] for address in site.machines]
 
 
 @contextmanager
-def nobody_notices(site: DebianSite, name: str) -> Iterator[None]:
+def nobody_notices(site: DebianTutorial, name: str) -> Iterator[None]:
     """Every page, script, order and slow POST succeeds through each balancer, and every order's task runs."""
     orders, over, began = [], threading.Event(), time.monotonic()
 
@@ -124,7 +133,7 @@ def nobody_notices(site: DebianSite, name: str) -> Iterator[None]:
     wait_until("each order is there once, and done", lambda: {*map(Counter(done()).get, orders)} == {1}, DEADLINE)
 
 
-def a_new_template_script_task_and_column(site: DebianSite) -> None:
+def a_new_template_script_task_and_column(site: DebianTutorial) -> None:
     script = site.browser().ask("/page/")[1].split()[1]
     write_release(site, "second")
     assert "the service" not in site.type(f"{COMMIT}; {DEPLOY}"), "the nodes keep running"
@@ -132,7 +141,7 @@ def a_new_template_script_task_and_column(site: DebianSite) -> None:
     assert site.browser().ask(script) == (200, "// first\n")
 
 
-def a_failing_migration(site: DebianSite) -> None:
+def a_failing_migration(site: DebianTutorial) -> None:
     write_release(site, "failing")
     site.type("rm shop/migrations/0003_failing.py")
     site.hosts.write("/root/shop/shop/migrations/0003_failing.py", FAILING)
@@ -141,7 +150,7 @@ def a_failing_migration(site: DebianSite) -> None:
     site.type("git checkout .; git clean --force")
 
 
-def a_failure_on_the_last_machine(site: DebianSite) -> None:
+def a_failure_on_the_last_machine(site: DebianTutorial) -> None:
     site.hosts.write("/root/shop/shop/wsgi.py", f'assert os.environ["MACHINE_HOST"] != "{LAST}"\n')
     said = site.fails(DEPLOY, "AssertionError")
     assert re.findall(r"(\S+): putting the previous files back", said) == site.machines[::-1]
@@ -149,7 +158,7 @@ def a_failure_on_the_last_machine(site: DebianSite) -> None:
     site.type("git checkout .")
 
 
-def a_release_that_one_machine_misses(site: DebianSite) -> None:
+def a_release_that_one_machine_misses(site: DebianTutorial) -> None:
     site.hosts.run("systemctl stop shop ssh", on=LAST)
     write_release(site, "third")
     site.fails(f"{COMMIT}; {DEPLOY}", "name the others")
@@ -162,7 +171,7 @@ def a_release_that_one_machine_misses(site: DebianSite) -> None:
     assert "release" not in site.hosts.run("shop-manage raft status", on=FIRST)
 
 
-def a_cancelled_deploy_and_a_clone_with_sudo(site: DebianSite) -> None:
+def a_cancelled_deploy_and_a_clone_with_sudo(site: DebianTutorial) -> None:
     for address in site.machines:
         user = "useradd -m -p '*' ci; cp -r .ssh ~ci; chown -R ci ~ci"
         site.hosts.run(f"{user}; echo 'ci ALL=(ALL) NOPASSWD:ALL' >/etc/sudoers.d/ci", on=address)
@@ -176,12 +185,12 @@ def a_cancelled_deploy_and_a_clone_with_sudo(site: DebianSite) -> None:
     site.hosts.run("grep PAYMENT_KEY=kept /etc/shop/environment", on=LAST)
 
 
-def a_machine_whose_python_was_upgraded(site: DebianSite) -> None:
+def a_machine_whose_python_was_upgraded(site: DebianTutorial) -> None:
     site.hosts.run("systemctl stop shop; cd /srv/shop/venv/lib; mv python3.* python3.0", on=LAST)
     assert "has this release; it answers" in site.type(f"{DEPLOY} {LAST}")
 
 
-def test_no_visitor_notices_the_deploys_of_a_team(site: DebianSite) -> None:
+def test_no_visitor_notices_the_deploys_of_a_team(site: DebianTutorial) -> None:
     site.follow_the_tutorial()
     site.writer.close()
     for file, text in SHOP.items():

@@ -6,11 +6,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from .cluster import ClusterNode
+from .cluster import ClusterNode, roles
 from .conftest import NewCluster
 from .proxy import Network
 from .servers import TIMEOUT, Server
-from .test_reads import roles
 
 GUNICORN = ("-m", "gunicorn", "--bind=127.0.0.1:{port}", "project.wsgi:application")
 UVICORN = ("-m", "uvicorn", "--host=127.0.0.1", "--port={port}", "--no-access-log", "project.asgi:application")

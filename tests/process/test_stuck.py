@@ -14,7 +14,7 @@ from django_raftsqlite.node.registry import attach_node
 
 from .cluster import Cluster, ClusterNode, RemoteError, check_files, wait_until
 from .conftest import NewCluster
-from .test_disk_full import SmallDisk
+from .small_disks import SmallDisk
 
 LONGEST = 90.0
 """Seconds: a member may take half a minute until it tries again."""

@@ -22,7 +22,7 @@ from .cluster import ClusterNode, RemoteError, Worker, check_files, wait_until
 from .conftest import NewCluster
 from .fatal import POINTS
 from .proxy import Network
-from .test_transfers import ACCOUNTS, expected_balances
+from .transfers import ACCOUNTS, expected_balances
 
 FEWEST = 3
 """Hosts that end under load, however short the test is to be."""

@@ -8,9 +8,7 @@ import pytest
 
 from .chaos import Chaos
 from .cluster import Cluster, check_files
-
-ACCOUNTS = 8
-OPENING_BALANCE = 1000
+from .transfers import ACCOUNTS, expected_balances
 
 
 @pytest.mark.timeout(1200)
@@ -43,13 +41,3 @@ def test_the_total_never_changes_on_any_node_in_any_read_mode(
         balances = node.call("balances")
         assert {name: balances[name] for name in expected} == expected
     check_files(cluster.nodes)
-
-
-def expected_balances(accounts: dict[str, int], texts: list[str]) -> dict[str, int]:
-    """What each account must hold after the transfers in ``texts``."""
-    held = dict.fromkeys(accounts.values(), OPENING_BALANCE)
-    for text in texts:
-        _, source, target, amount, _ = text.split(" ", 4)
-        held[int(source)] -= int(amount)
-        held[int(target)] += int(amount)
-    return {name: held[pk] for name, pk in accounts.items()}

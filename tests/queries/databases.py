@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
+from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from django.apps import apps
 from django.db import connections, transaction
@@ -16,6 +18,7 @@ from django.db.utils import ConnectionHandler
 from django.test.utils import modify_settings, override_settings
 
 from django_raftsqlite.consistency import used_databases
+from django_raftsqlite.node import api
 from django_raftsqlite.node.registry import close_nodes
 from tests.support.postgresql import running_postgresql
 from tests.support.scratch import scratch_folder
@@ -146,3 +149,21 @@ def running_databases(collation: str | None = None) -> Iterator[Databases]:
         for connection in databases:
             stack.callback(connection.close)
         yield databases
+
+
+@contextmanager
+def node_that_speaks(version: int, folder: Path) -> Iterator[Any]:
+    options = {"compatibility": "postgresql"}
+    settings = {"ENGINE": "django_raftsqlite", "NAME": folder / "db.sqlite3", "OPTIONS": options}
+    with patch.object(api, "NEWEST", version), closing(ConnectionHandler({"default": settings})["default"]) as made:
+        try:
+            with as_default(made):
+                yield made
+        finally:
+            made.close()
+            close_nodes()
+
+
+def value_of(connection: Any, sql: str) -> Any:
+    with connection.cursor() as cursor:
+        return cursor.execute(sql).fetchall()

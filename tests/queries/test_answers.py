@@ -20,7 +20,7 @@ from django.test.utils import CaptureQueriesContext
 from tests.support.seeds import choose_seed
 
 from .databases import Databases, as_default
-from .test_constraints import model_of
+from .declared import model_of
 
 Entry = model_of(
     {

@@ -33,7 +33,7 @@ from tests.support.seeds import choose_seed
 
 from .cases import FAILURE, Runner
 from .databases import Databases, as_default, running_databases
-from .test_constraints import attempt, model_of
+from .declared import attempt, model_of
 
 MIGRATION = """
 from django.contrib.postgres.operations import CreateCollation

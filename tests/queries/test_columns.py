@@ -20,22 +20,12 @@ from django_raftsqlite.migrating.rebuild import Rebuild
 from django_raftsqlite.postgresql.constraints import with_conflict_target
 
 from .databases import Databases, answer_of, as_default
-from .test_constraints import attempt, model_of
-
-
-def text(length: int, **options: Any) -> Any:
-    return models.CharField(max_length=length, **options)
+from .declared import attempt, model_of
+from .migrating import applied, text
 
 
 def decimal(digits: int, places: int, **options: Any) -> Any:
     return models.DecimalField(max_digits=digits, decimal_places=places, **options)
-
-
-def applied(state: ProjectState, *operations: Any) -> ProjectState:
-    migration = migrations.Migration("name", "queries")
-    migration.operations = list(operations)
-    with connection.schema_editor() as editor:
-        return migration.apply(state.clone(), editor)
 
 
 def after_migration(field: Any, values: list[Any], operation: Any) -> Any:

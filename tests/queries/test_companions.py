@@ -26,8 +26,10 @@ from django_raftsqlite.sqlite.sql.table_keys import read_table_keys
 from tests.support.nodes import eventually
 
 from .databases import as_default
-from .test_constraints import model_of
-from .test_switching import Site, once, site  # noqa: F401 - a fixture
+from .declared import model_of
+from .switching import Club, once, site
+
+__all__ = ["site"]
 
 
 def connect(folder: Path, **options: Any) -> Any:
@@ -199,7 +201,7 @@ def test_a_collation_that_the_project_has_registered_stays_in_force(tmp_path: Pa
 
 
 @once
-def test_a_database_is_switched_on_and_off(site: Site, monkeypatch: Any) -> None:  # noqa: F811 - the fixture
+def test_a_database_is_switched_on_and_off(site: Club, monkeypatch: Any) -> None:
     def restart(**options: Any) -> None:
         connection.close()
         connections["default"] = connect(site.folder, **options)

@@ -22,14 +22,13 @@ from django.db.models.functions import Lower, Now
 
 from django_raftsqlite.migrating.comparing.history import History
 from django_raftsqlite.migrating.comparing.tables import Comparison
+from tests.support import random_migrations as randomly
 from tests.support.seeds import choose_seed
 from tests.support.setups import POSTGRESQL
-from tests.unit.django import test_random_migrations as randomly
 
 from .databases import Databases, as_default
-from .test_columns import applied, text
-from .test_old_migrations import MIGRATION, STEPS, project
-from .test_raw_migrations import TRIGGER, sql, tables
+from .migrated_projects import MIGRATION, STEPS, project
+from .migrating import TRIGGER, applied, sql, tables, text
 
 
 @pytest.fixture

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from decimal import Decimal
-from itertools import count, pairwise
+from itertools import pairwise
 from typing import Any
 
 import pytest
-from django.apps.registry import Apps
-from django.core.exceptions import ValidationError
-from django.db import DatabaseError, NotSupportedError, connection, connections, models, transaction
+from django.db import NotSupportedError, connection, connections, models, transaction
 from django.db.models import CheckConstraint, Deferrable, F, Q, UniqueConstraint
 from django.db.models.functions import Abs, Lower
 
 from tests.process.cluster import wait_until
 
 from .databases import Databases, as_default
-
-_numbers = count()
-
-
-def model_of(fields: dict[str, Any], **meta: Any) -> Any:
-    options = type("Meta", (), {"app_label": "queries", "apps": Apps(), **meta})
-    return type(f"Declared{next(_numbers)}", (models.Model,), {"__module__": __name__, "Meta": options, **fields})
+from .declared import attempt, model_of
 
 
 def row_model(*constraints: Any, **meta: Any) -> Any:
@@ -37,15 +28,6 @@ def row_model(*constraints: Any, **meta: Any) -> Any:
         "price": models.DecimalField(max_digits=5, decimal_places=2, null=True),
     }
     return model_of(fields, constraints=constraints, **meta)
-
-
-def attempt(function: Callable[[], object]) -> str:
-    try:
-        with transaction.atomic():
-            function()
-    except (DatabaseError, ValidationError) as error:
-        return type(error).__name__
-    return "ok"
 
 
 ROWS = [

@@ -7,18 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.projects import Project
+from .checked_projects import IMPORTS, SWITCH, messages, site
 
-SETTINGS = """
-SECRET_KEY, USE_TZ, DEFAULT_AUTO_FIELD = "x" * 50, True, "django.db.models.AutoField"
-INSTALLED_APPS = ["django_raftsqlite", "django.contrib.postgres", "shop"]
-DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": "db.sqlite3", "OPTIONS": {}}}
-"""
-SWITCH = 'DATABASES["default"]["OPTIONS"]["compatibility"] = "postgresql"'
-IMPORTS = """
-from django.contrib.postgres import constraints, fields, indexes, operations
-from django.db import migrations, models
-"""
 SUPPORTED = """
 class Post(models.Model):
     title = models.TextField(db_collation="C")
@@ -51,23 +41,6 @@ class Migration(migrations.Migration):
         ]),
     ]
 """
-
-
-def site(folder: Path, models: str) -> Project:
-    (folder / "shop").mkdir()
-    (folder / "shop/__init__.py").touch()
-    (folder / "shop/models.py").write_text(IMPORTS + models)
-    (folder / "base.py").write_text(SETTINGS)
-    (folder / "manage.py").write_text("from django.core.management import *\nexecute_from_command_line()")
-    return Project(folder, "base")
-
-
-def messages(project: Project) -> dict[str, str]:
-    found = project.shell(
-        "from django.core.checks import run_checks\nfor each in run_checks(): print(each.id, each.msg)"
-    )
-    ids = set(re.findall(r"^raftsqlite\.(\w+)", found, re.MULTILINE))
-    return {each: "\n".join(line for line in found.splitlines() if each in line) for each in ids}
 
 
 def test_what_cannot_work_is_refused_by_name_and_is_only_a_warning_without_the_setting(tmp_path: Path) -> None:

@@ -21,15 +21,13 @@ from django.db.models.functions import Cast
 from django_raftsqlite.postgresql.functions import everyday
 from tests.support.seeds import choose_seed
 
-from .databases import as_default
+from .checked_projects import SWITCH, site
+from .databases import as_default, value_of
 from .models import Model
-from .test_contrib_checks import SWITCH, site
-from .test_time_zones import storing_in
-from .test_upgrade import value_of
+from .samples import FLOAT, INTEGER, JSON, NOON, ONE, TEXT
+from .time_zones import storing_in
 
 CALLS = int(os.environ.get("RAFTSQLITE_CALLS", "40"))
-TEXT, INTEGER, FLOAT, JSON = models.TextField(), models.IntegerField(), models.FloatField(), models.JSONField()
-ONE, NOON = uuid.UUID(int=1), datetime(2024, 2, 29, 12, 30, 45, 678901, UTC)
 TEXTS = ["", "a", "b", ",", "a,b,,c", "aa", "aaa", "zoë@é.org", "é", "😀a😀", " ", "NULL", '"', "kitten", "%", None]
 ELEMENTS: dict[str, tuple[Any, list[Any]]] = {
     "words": (TEXT, ["a", "", "b c", "NULL", "5", '"é"']),

@@ -23,7 +23,9 @@ from django_raftsqlite.postgresql.inverted import catalog, maintenance, pending_
 from tests.support.seeds import SOAK, choose_seed
 
 from .indexed import model_with, run
-from .test_indexes import build, created, node, post_model, tagged  # noqa: F401 - a fixture
+from .posts import build, created, node, post_model, tagged
+
+__all__ = ["node"]
 
 HISTORIES = int(os.environ.get("RAFTSQLITE_HISTORIES", "300" if SOAK else "12"))
 LIMIT = 100
@@ -108,7 +110,7 @@ class Churn:
 
 
 @pytest.mark.timeout(1800)
-def test_the_maintenance_ends_after_any_history(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_the_maintenance_ends_after_any_history(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     @contextmanager
     def watched(*arguments: Any) -> Iterator[Any]:
         churn.before_write()
@@ -129,7 +131,7 @@ def test_the_maintenance_ends_after_any_history(node: Gateway, monkeypatch: pyte
         churn.run()
 
 
-def test_a_command_ends_while_rows_pass_through_the_table(node: Gateway, monkeypatch: Any) -> None:  # noqa: F811
+def test_a_command_ends_while_rows_pass_through_the_table(node: Gateway, monkeypatch: Any) -> None:
     def pass_rows() -> None:
         assert next(rounds) < 10, "the command does not end"
         posts.bulk_create(posts.model(tags=["old"]) for _ in range(150))
@@ -142,7 +144,7 @@ def test_a_command_ends_while_rows_pass_through_the_table(node: Gateway, monkeyp
     assert catalog.stored(run)[0].serving
 
 
-def test_clearing_reads_only_the_pending_rows_that_it_removes(node: Gateway) -> None:  # noqa: F811
+def test_clearing_reads_only_the_pending_rows_that_it_removes(node: Gateway) -> None:
     created(post_model())
     plan = str(node.rows(f"EXPLAIN QUERY PLAN {pending_list._CLEAR}", (1, 1)))
     assert "(id=? AND pk=?)" in plan and "TEMP B-TREE" not in plan

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -21,13 +21,12 @@ from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.indexes import GinIndex, OpClass
 from django.contrib.postgres.search import SearchQuery, SearchVector
 from django.db import connection, migrations, models, transaction
-from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import Count, Exists, F, OuterRef, Q, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Coalesce, Now
-from django.test.utils import CaptureQueriesContext, modify_settings, override_settings
+from django.test.utils import CaptureQueriesContext
 
-from django_raftsqlite.backups.progress import SILENT, Progress
+from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.restoring import from_file
 from django_raftsqlite.common.protocols import NEWEST
 from django_raftsqlite.exceptions import TransactionConflict
@@ -42,57 +41,15 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.seeds import SOAK, choose_seed
 
-from .databases import as_default
+from .checked_projects import SWITCH, site
+from .databases import as_default, node_that_speaks
 from .indexed import SMALL, History, compare, create, document_model, model_with, run
-from .test_contrib_checks import SWITCH, site
-from .test_replication import ROOT, SETTINGS
-from .test_upgrade import node_that_speaks
+from .members import ROOT, SETTINGS
+from .posts import build, created, migrate, node, post_model, posts, tagged, uses_index
+
+__all__ = ["node", "posts"]
 
 STEPS = int(os.environ.get("RAFTSQLITE_STEPS", "3000" if SOAK else "50"))
-
-
-@pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway]:
-    """A standalone node as the default database, without the maintenance thread."""
-    monkeypatch.setattr(maintenance, "in_tests", lambda: True)
-    with (
-        override_settings(DATABASE_ROUTERS=[]),
-        modify_settings(INSTALLED_APPS={"append": ["django.contrib.postgres"]}),
-        node_that_speaks(NEWEST, tmp_path),
-    ):
-        yield Gateway.behind(connection)
-
-
-def build() -> None:
-    commands.finish_builds(connection, SILENT)
-
-
-def created(model: Any, rows: Any = ()) -> Any:
-    with connection.schema_editor() as editor:
-        editor.create_model(model)
-    model.objects.bulk_create(model(**row) for row in rows)
-    build()
-    return model.objects
-
-
-def post_model(**others: Any) -> Any:
-    fields = {"tags": ArrayField(models.TextField()), "author": models.IntegerField(db_index=True, default=0)}
-    return model_with("Post", fields | others, GinIndex(fields=["tags"], name="by_tag"))
-
-
-@pytest.fixture
-def posts(node: Gateway) -> Any:
-    return created(post_model(), ({"tags": [f"t{n}", f"m{n % 8}", "all"], "author": n // 9} for n in range(1, 2001)))
-
-
-def uses_index(query: Any) -> bool:
-    with CaptureQueriesContext(connection) as queries:
-        query() if callable(query) else list(query.all())
-    return catalog.ENTRIES in queries[-1]["sql"]
-
-
-def tagged(rows: Any, tag: str) -> list[Any]:
-    return compare(rows, Q(tags__contains=[tag]))
 
 
 # ---- answers
@@ -376,14 +333,6 @@ def test_a_transaction_and_the_maintenance_neither_wait_nor_conflict(node: Gatew
 
 
 # ---- migrations and copies
-
-
-def migrate(model: Any, *operations: Any) -> Any:
-    state, migration = ProjectState(), migrations.Migration("name", "indexed")
-    state.add_model(ModelState.from_model(model))
-    migration.operations = list(operations)
-    with connection.schema_editor() as editor:
-        return migration.apply(state, editor).apps.get_model("indexed", "Post").objects
 
 
 def test_migrations_stay_in_place_and_keep_the_entries(posts: Any) -> None:

@@ -17,9 +17,7 @@ from django.test.utils import CaptureQueriesContext
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
 
 from .databases import Databases, as_default
-from .test_columns import applied, text
-from .test_random_undeclared import columns_now, in_state
-from .test_raw_migrations import TRIGGER, WIDEN, sql, tables
+from .migrating import TRIGGER, WIDEN, applied, columns_now, in_state, sql, tables, text
 
 REBUILD = ops.AddField("Row", "added", models.DateTimeField(db_default=Now()))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from .test_contrib_checks import SWITCH, messages, site
+from .checked_projects import SWITCH, messages, site
 
 MODELS = """
 from types import SimpleNamespace

@@ -13,8 +13,10 @@ from django.db.models import Q
 from django.db.models.functions import Upper
 
 from .indexed import compare, document_model, model_with
-from .test_indexes import created, migrate, node, posts, uses_index  # noqa: F401 - fixtures
-from .test_reports import python_calls
+from .posts import created, migrate, node, posts, uses_index
+from .python_calls import python_calls
+
+__all__ = ["node", "posts"]
 
 pytestmark = pytest.mark.usefixtures("node")
 
@@ -50,7 +52,7 @@ def test_a_trigram_index_on_unaccent_serves_its_lookups(lookup: str, text: str) 
     assert compare(rows, condition) == [1]
 
 
-def test_a_search_works_in_the_migration_that_renames_the_primary_key(posts: Any) -> None:  # noqa: F811
+def test_a_search_works_in_the_migration_that_renames_the_primary_key(posts: Any) -> None:
     def retag(apps: Any, _editor: Any) -> None:
         assert apps.get_model("indexed", "Post").objects.filter(tags__contains=["t5"]).update(tags=["five"]) == 1
 

@@ -14,12 +14,10 @@ from django.db.migrations.state import ProjectState
 from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.configuration import find_problems
-from tests.support.projects import Project
 
 from .databases import Databases, as_default
-from .test_columns import applied
-from .test_random_undeclared import columns_now
-from .test_raw_migrations import WIDEN, sql, tables
+from .migrated_projects import STEPS, project
+from .migrating import WIDEN, applied, columns_now, sql, tables
 
 TRIM = "UPDATE queries_row SET code = trim(LEADING '#' FROM code)"
 
@@ -180,54 +178,12 @@ def test_a_wrong_list_is_a_problem_of_the_settings(tmp_path: Path, options: dict
 
 # ---- the trial
 
-SETTINGS = """
-SECRET_KEY, INSTALLED_APPS, MEDIA_ROOT = "x", ["django_raftsqlite", "shop"], "media"
-EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", "mail"
-CACHES = {{"default": {{"BACKEND": "django.core.cache.backends.filebased.FileBasedCache", "LOCATION": "cache"}}}}
-DATABASES = {{"default": {0}, "replica": {0}, "legacy": {{"ENGINE": "django.db.backends.sqlite3", "NAME": "legacy"}}}}
-class Router:
-    def allow_migrate(self, db, app_label, **hints): return db != "legacy"
-DATABASE_ROUTERS = [Router()]
-"""
-MIGRATION = """
-from django.core import cache, mail
-from django.core.files import base, storage
-from django.db import connections, migrations, models
-def reach_out(apps, editor):
-    mail.send_mail("Hello", "", None, ["ada@example.com"])
-    storage.default_storage.save("page.txt", base.ContentFile("text"))
-    cache.cache.set("key", 1)
-    for alias in connections:
-        connections[alias].cursor().execute("SELECT 1")
-class Migration(migrations.Migration):
-    dependencies, operations = {}, [{}]
-"""
-STEPS = [
-    'migrations.CreateModel("Page", [("id", models.AutoField(primary_key=True))])',
-    'migrations.RunSQL("CREATE INDEX by_id ON shop_page USING hash (id)"), migrations.RunPython(reach_out)',
-    'migrations.RunSQL("UPDATE shop_page SET id = id::int")',
-    'migrations.RunSQL("DROP INDEX by_id")',
-]
 TRIAL = """
 from django.db import connection
 from django_raftsqlite.migrating.trial import try_migrations
 trial = try_migrations()
 print(*trial.lines(), trial.passed, connection.vendor, connection.introspection.table_names(), sep="\\n")
 """
-
-
-def project(folder: Path, database: dict[str, Any], steps: list[str], model: str = "") -> Project:
-    (folder / "shop/migrations").mkdir(parents=True)
-    files = {"base": SETTINGS.format(database), "shop/models": model, "shop/migrations/__init__": ""}
-    for number, step in enumerate(steps, 1):
-        files[f"shop/migrations/000{number}_step"] = MIGRATION.format(
-            [("shop", f"000{number - 1}_step")][: number - 1], step
-        )
-    for name, text in files.items():
-        (folder / f"{name}.py").write_text(text)
-    site = Project(folder, "base")
-    site.use("old")
-    return site
 
 
 def on_postgresql(databases: Databases) -> dict[str, Any]:

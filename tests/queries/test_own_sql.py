@@ -13,8 +13,8 @@ from django.db.models.sql import Query
 from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import ConnectionHandler
 
+from .declared import model_of
 from .models import Item
-from .test_constraints import model_of
 
 Article = model_of(
     {

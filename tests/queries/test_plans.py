@@ -13,8 +13,8 @@ from django.db.models.functions import Upper
 from django.test.utils import CaptureQueriesContext
 
 from .databases import as_default
+from .declared import model_of
 from .features.plans import IndexedTicket, PlainTicket
-from .test_constraints import model_of
 
 ROWS = 4000
 

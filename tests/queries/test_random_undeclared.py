@@ -22,8 +22,7 @@ from django_raftsqlite.migrating import in_place
 from tests.support.seeds import SOAK, choose_seed
 
 from .databases import Databases, as_default
-from .test_columns import applied
-from .test_raw_migrations import sql
+from .migrating import applied, columns_now, in_state, sql
 
 HISTORIES = int(os.environ.get("RAFTSQLITE_HISTORIES", "150" if SOAK else "6"))
 STEPS = 16
@@ -31,10 +30,6 @@ INDEXES = {
     "postgresql": "SELECT indexname FROM pg_indexes WHERE tablename = 'queries_row' AND indexname ~ '^index[0-9]+$'",
     "sqlite": "SELECT name FROM pragma_index_list('queries_row') WHERE name GLOB 'index*'",
 }
-
-
-def in_state(operation: Any) -> Any:
-    return ops.SeparateDatabaseAndState(state_operations=[operation])
 
 
 class Generator:
@@ -145,13 +140,6 @@ class Generator:
         rng, written = self.rng, [name for name in columns if name not in {"id", *self.generated}]
         values = [None, -1, *range(9), *range(9)]
         return [{"id": key} | {name: rng.choice(values) for name in written if rng.random() < 0.8} for key in ids]
-
-
-def columns_now() -> list[str]:
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM queries_row")
-        cursor.fetchall()
-        return sorted(each[0] for each in cursor.description)
 
 
 def insert(rows: list[dict[str, Any]]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -17,32 +16,9 @@ from django.test.utils import CaptureQueriesContext
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
 
 from .databases import Databases, as_default
-from .test_columns import applied, text
+from .migrating import TRIGGER, WIDEN, applied, sql, tables, text
 
 INDEX = "CREATE UNIQUE INDEX one_code ON queries_row (lower(code), log_id) WHERE code LIKE 'a%'"
-TRIGGER = (
-    "CREATE TRIGGER audit AFTER UPDATE ON queries_row BEGIN INSERT INTO queries_log (note) VALUES (new.code); END"
-)
-WIDEN = ops.AlterField("Row", "note", text(40, null=True))
-
-
-def sql(statement: str, params: Any = None) -> list[Any]:
-    with connection.cursor() as cursor:
-        cursor.execute(statement, params)
-        return cursor.fetchall() if cursor.description else []
-
-
-@contextmanager
-def tables() -> Iterator[ProjectState]:
-    common = [("id", models.AutoField(primary_key=True)), ("note", text(9, null=True))]
-    own = [("code", text(9, db_index=True)), ("log", models.ForeignKey("Log", models.CASCADE))]
-    state = applied(ProjectState(), ops.CreateModel("Log", common), ops.CreateModel("Row", common + own))
-    sql("INSERT INTO queries_log (note) VALUES ('first')")
-    try:
-        yield state
-    finally:
-        sql("DROP TABLE queries_row")
-        sql("DROP TABLE queries_log")
 
 
 @pytest.fixture

@@ -19,12 +19,8 @@ from tests.support.deadlines import scaled
 from tests.support.ports import free_ports
 from tests.support.seeds import SOAK, choose_seed
 
-ROOT = Path(__file__).parents[2]
-SETTINGS = """
-DATABASES = {"default": {"ENGINE": "django_raftsqlite", "NAME": %r, "OPTIONS": %r}}
-INSTALLED_APPS = ["django_raftsqlite", *%r]
-TIME_ZONE, SECRET_KEY = "UTC", "x"
-"""
+from .members import ROOT, SETTINGS
+
 WRITES = int(os.environ.get("RAFTSQLITE_WRITES", "5000" if SOAK else "150"))
 
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal as D
 from functools import partial
@@ -23,6 +22,7 @@ from django.utils import timezone
 from .databases import Databases, as_default, rolled_back
 from .features.reports import JUMPS, IndexedSale, Sale, moments_near_jumps
 from .grammar import NAMES
+from .python_calls import python_calls
 
 START = datetime(2024, 3, 29, tzinfo=UTC)
 
@@ -42,29 +42,6 @@ def _rows() -> Iterator[Sale]:
         at, wait = START + timedelta(hours=3.5 * n), timedelta(hours=n, microseconds=n % 3)
         yield Sale(at=at, paid=at + wait, wait=wait, price=D("7.35") * n, cost=D("1.2345") * n, n=n % 10 + 1)
         yield Sale(n=n % 12 + 1)
-
-
-def python_calls(function: Callable[[], Any]) -> int:
-    """Return how often SQLite calls Python in this thread, for the statements that a function runs."""
-    calls = 0
-
-    def count(frame: Any, event: str, _argument: Any) -> None:
-        nonlocal calls
-        path = Path(frame.f_code.co_filename)
-        calls += event == "call" and (path.parent.name == "functions" or path.name == "_functions.py")
-
-    def counted(execute: Any, sql: str, params: Any, many: bool, context: Any) -> Any:
-        sys.setprofile(count)
-        try:
-            execute(sql, params, many, context)
-            context["cursor"].fetchall()
-        finally:
-            sys.setprofile(None)
-        return execute(sql, params, many, context)
-
-    with rolled_back(), connection.execute_wrapper(counted):
-        function()
-    return calls
 
 
 OF_ROWS = [

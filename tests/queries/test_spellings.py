@@ -18,8 +18,8 @@ from django_raftsqlite.postgresql.functions import everyday
 from tests.support import setups
 
 from .databases import Databases, as_default, rolled_back, running_databases
-from .test_constraints import model_of
-from .test_everyday_functions import FLOAT, INTEGER, NOON, ONE, TEXT
+from .declared import model_of
+from .samples import FLOAT, INTEGER, NOON, ONE, TEXT
 
 Row = model_of(
     {

@@ -2,99 +2,34 @@
 
 from __future__ import annotations
 
-import io
 import json
 import random
 import sqlite3
-import sys
-from collections.abc import Iterator
 from contextlib import closing
 from decimal import Decimal
-from pathlib import Path
 from typing import Any
 
 import pytest
-from django.apps import apps
-from django.core.management import CommandError, call_command
+from django.core.management import CommandError
 from django.db import IntegrityError, connection, connections
 from django.db.models import Deferrable, F, UniqueConstraint
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Upper
 from django.db.utils import ConnectionHandler
-from django.test.utils import override_settings
 
-from django_raftsqlite.node.registry import close_nodes
 from django_raftsqlite.postgresql import stored_values
 from django_raftsqlite.sqlite.service_tables import COMPANION
-from django_raftsqlite.validation import check_settings
 from tests.support.projects import block, command
 from tests.support.seeds import SOAK, choose_seed
 
 from .databases import as_default
+from .switching import Club, once, site
 
-once = pytest.mark.parametrize("site", ["without migrations"], indirect=True)
-
-
-class Site:
-    """The application ``club`` on a database of its own."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.members, self.visits = (apps.get_model("club", name).objects for name in ("Member", "Visit"))
-        self.receipts = apps.get_model("club", "Receipt").objects
-
-    def restart(self, *, on: bool) -> None:
-        databases = {"default": {"ENGINE": "django_raftsqlite", "NAME": self.folder / "db.sqlite3", "OPTIONS": {}}}
-        if on:
-            exec(block("postgresql.md", '["compatibility"]'), {"DATABASES": databases})
-        connection.close()
-        connections["default"] = ConnectionHandler(databases)["default"]
-        connections.settings["default"] = connection.settings_dict
-
-    def manage(self, *words: Any) -> str:
-        output = io.StringIO()
-        call_command(*words, stdout=output, stderr=output)
-        return output.getvalue()
-
-    def step(self) -> str:
-        return self.manage(*command("postgresql.md", "compatibility"))
-
-    def messages(self) -> set[str]:
-        return {each.id for each in (*check_settings(["default"]), *connection.validation.check())}
-
-    def execute(self, *statements: str) -> None:
-        with connection.cursor() as cursor:
-            for statement in statements:
-                cursor.execute(statement)
-
-
-@pytest.fixture(params=["with migrations", "without migrations"])
-def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    migrations = "club_migrations" if request.param == "with migrations" else None
-    (tmp_path / "club_migrations").mkdir()
-    (tmp_path / "club_migrations/__init__.py").touch()
-    monkeypatch.syspath_prepend(tmp_path)
-    before = connections["default"], connections.settings["default"]
-    installed = ["django_raftsqlite", "tests.queries.club"]
-    with override_settings(
-        INSTALLED_APPS=installed, MIGRATION_MODULES={"club": migrations}, DATABASE_ROUTERS=[], ROOT_URLCONF=None
-    ):
-        site = Site(tmp_path)
-        try:
-            site.restart(on=False)
-            if migrations:
-                site.manage("makemigrations", "club")
-            yield site
-        finally:
-            connection.close()
-            close_nodes()
-            connections["default"], connections.settings["default"] = before
-            for name in [name for name in sys.modules if name.startswith("club_migrations")]:
-                del sys.modules[name]
+__all__ = ["site"]
 
 
 @once
-def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Site, monkeypatch: Any, capsys: Any) -> None:
+def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Club, monkeypatch: Any, capsys: Any) -> None:
     site.manage("migrate", "--run-syncdb")
     site.execute("INSERT INTO club_receipt (id, amount) VALUES (1, 0.665), (2, 0.675), (3, 5)")
     monkeypatch.chdir(site.folder)
@@ -110,7 +45,7 @@ def test_the_changelogs_recipe_lists_the_amounts_that_changed(site: Site, monkey
     assert capsys.readouterr().out == "1 0.66 0.67\n"
 
 
-def fill_without_the_setting(site: Site) -> None:
+def fill_without_the_setting(site: Club) -> None:
     site.manage("migrate", "--run-syncdb")
     site.members.create(name="Özil", card=1, balance=Decimal("0.10"), data={"b": 1.0, "a": "é"})
     site.members.create(name="özil", card=2, balance=Decimal(10))
@@ -127,14 +62,14 @@ def fill_without_the_setting(site: Site) -> None:
     )
 
 
-def mend(site: Site) -> None:
+def mend(site: Club) -> None:
     site.members.filter(id=2).update(name="Ozan")
     site.members.filter(id=3).update(name="xaver", card=3)
     site.members.filter(id=4).update(name="short")
     site.visits.filter(id=2).delete()
 
 
-def test_the_step_names_the_rows_that_are_in_the_way(site: Site) -> None:
+def test_the_step_names_the_rows_that_are_in_the_way(site: Club) -> None:
     fill_without_the_setting(site)
     site.restart(on=True)
     with pytest.raises(CommandError) as refused:
@@ -149,7 +84,7 @@ def test_the_step_names_the_rows_that_are_in_the_way(site: Site) -> None:
     assert "raftsqlite.W050" in site.messages()
 
 
-def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Site) -> None:
+def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Club) -> None:
     fill_without_the_setting(site)
     site.restart(on=True)
     mend(site)
@@ -168,7 +103,7 @@ def test_after_the_step_old_rows_are_found_and_all_constraints_hold(site: Site) 
         site.visits.create(member_id=1)
 
 
-def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Club, monkeypatch: pytest.MonkeyPatch) -> None:
     fill_without_the_setting(site)
     site.restart(on=True)
     mend(site)
@@ -191,7 +126,7 @@ def test_after_switching_off_plain_sqlite_can_write_to_a_backup(site: Site, monk
 
 
 @once
-def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(site: Site) -> None:
+def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(site: Club) -> None:
     site.manage("migrate", "--run-syncdb")
     site.execute("CREATE INDEX by_domain ON club_member (split_part(name, '@', 2))")
     file = site.folder / "backup"
@@ -201,7 +136,7 @@ def test_each_step_of_moving_out_names_an_index_that_plain_sqlite_cannot_keep(si
 
 
 @once
-def test_other_tools_read_a_backup_and_fully_use_its_restored_file(site: Site) -> None:
+def test_other_tools_read_a_backup_and_fully_use_its_restored_file(site: Club) -> None:
     """As the table in docs/backup-reference.md says, for an index of the option "collation"."""
     site.execute("CREATE TABLE t (a)", f"CREATE INDEX {COMPANION}_a ON t (pg2_en_us(a))", "INSERT INTO t SELECT 'x'")
     assert "cannot write to: t" in site.manage("raft", "backup", site.folder / "a")
@@ -215,7 +150,7 @@ def test_other_tools_read_a_backup_and_fully_use_its_restored_file(site: Site) -
 
 
 @once
-def test_the_printed_alias_reads_a_file_that_plain_sqlite_cannot(site: Site) -> None:
+def test_the_printed_alias_reads_a_file_that_plain_sqlite_cannot(site: Club) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
     site.execute("CREATE TABLE host (address COLLATE pg1_inet UNIQUE)", "INSERT INTO host VALUES ('::1')")
@@ -229,7 +164,7 @@ def test_the_printed_alias_reads_a_file_that_plain_sqlite_cannot(site: Site) -> 
 
 
 @once
-def test_switching_off_begins_by_naming_a_field_with_our_collation(site: Site, monkeypatch: Any) -> None:
+def test_switching_off_begins_by_naming_a_field_with_our_collation(site: Club, monkeypatch: Any) -> None:
     monkeypatch.setattr(site.visits.model._meta.get_field("note"), "db_collation", "en-US-x-icu")
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
@@ -244,7 +179,7 @@ def unmanage(model: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @once
-def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: Site, monkeypatch: Any) -> None:
+def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: Club, monkeypatch: Any) -> None:
     site.manage("migrate", "--run-syncdb")
     unmanage(site.receipts.model, monkeypatch)
     insert(site, [{"amount": 0.1 + 0.2, "data": '{"bb": 1, "a": 2}'}, {"amount": 0.125}])
@@ -258,7 +193,7 @@ def test_the_rows_of_an_unmanaged_model_are_found_too_and_lose_no_places(site: S
 
 
 @once
-def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Site, monkeypatch: Any) -> None:
+def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Club, monkeypatch: Any) -> None:
     unmanage(site.receipts.model, monkeypatch)
     site.manage("migrate", "--run-syncdb")
     site.execute("CREATE TABLE club_receipt (id integer PRIMARY KEY, data text) WITHOUT ROWID")
@@ -266,14 +201,14 @@ def test_an_unmanaged_table_that_cannot_be_rewritten_is_named(site: Site, monkey
     assert "club.Receipt: lookups may miss its rows" in site.step()
 
 
-def test_a_new_database_needs_no_step(site: Site) -> None:
+def test_a_new_database_needs_no_step(site: Club) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
     assert "raftsqlite.W050" not in site.messages()
     assert site.step().startswith("done")
 
 
-def test_a_deferrable_constraint_fails_the_check(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_deferrable_constraint_fails_the_check(site: Club, monkeypatch: pytest.MonkeyPatch) -> None:
     constraint = UniqueConstraint(fields=["seat"], deferrable=Deferrable.DEFERRED, name="place")
     monkeypatch.setattr(site.members.model._meta, "constraints", [constraint])
     assert "raftsqlite.E030" not in site.messages()
@@ -281,7 +216,7 @@ def test_a_deferrable_constraint_fails_the_check(site: Site, monkeypatch: pytest
     assert "raftsqlite.E030" in site.messages()
 
 
-def test_a_column_that_the_model_lacks_is_not_lost_in_a_rebuild(site: Site) -> None:
+def test_a_column_that_the_model_lacks_is_not_lost_in_a_rebuild(site: Club) -> None:
     site.manage("migrate", "--run-syncdb")
     site.execute("ALTER TABLE club_member ADD extra")
     site.restart(on=True)
@@ -315,14 +250,14 @@ def awkward_row(rng: random.Random) -> dict[str, Any]:
     }
 
 
-def insert(site: Site, rows: list[dict[str, Any]]) -> None:
+def insert(site: Club, rows: list[dict[str, Any]]) -> None:
     raw = ({name: RawSQL("%s", [value]) for name, value in row.items()} for row in rows)
     site.receipts.bulk_create(site.receipts.model(**row) for row in raw)
 
 
 @once
 def test_awkward_rows_read_the_same_and_are_found_after_each_switch(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: Club, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stored_values, "ROWS_PER_WRITE", 40)
     monkeypatch.setattr(stored_values, "NAMED_ROWS", 10_000)
@@ -345,7 +280,7 @@ def test_awkward_rows_read_the_same_and_are_found_after_each_switch(
 
 
 @once
-def test_a_value_that_would_change_or_could_not_be_saved_is_named_and_left_alone(site: Site) -> None:
+def test_a_value_that_would_change_or_could_not_be_saved_is_named_and_left_alone(site: Club) -> None:
     rows = [
         *({"amount": each} for each in (1e21, "NaN")),
         *({"pieces": each} for each in (4.5, 2**31)),
@@ -369,7 +304,7 @@ def test_a_value_that_would_change_or_could_not_be_saved_is_named_and_left_alone
 
 
 @once
-def test_amounts_stay_as_a_site_with_the_setting_read_them_or_are_named(site: Site) -> None:
+def test_amounts_stay_as_a_site_with_the_setting_read_them_or_are_named(site: Club) -> None:
     site.restart(on=True)
     site.manage("migrate", "--run-syncdb")
     site.execute("INSERT INTO club_receipt (amount) VALUES (0.665), (1234567890123456789)")
@@ -384,7 +319,7 @@ def test_amounts_stay_as_a_site_with_the_setting_read_them_or_are_named(site: Si
 
 @once
 @pytest.mark.parametrize(("verb", "on"), [("restore", True), ("load", False)])
-def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(site: Site, verb: str, on: bool) -> None:
+def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(site: Club, verb: str, on: bool) -> None:
     advice, backup = "run: manage.py raft compatibility", site.folder / "before.sqlite3"
     site.restart(on=not on)
     site.manage("migrate", "--run-syncdb")
@@ -400,7 +335,7 @@ def test_content_from_before_a_switch_is_reported_until_the_step_is_repeated(sit
 @pytest.mark.parametrize("site", ["with migrations"], indirect=True)
 @pytest.mark.parametrize(("on", "verb"), [(True, "Kept"), (False, "Dropped")])
 def test_migrate_prints_what_becomes_of_an_undeclared_index(
-    site: Site, monkeypatch: Any, on: bool, verb: str
+    site: Club, monkeypatch: Any, on: bool, verb: str
 ) -> None:
     site.restart(on=on)
     site.manage("migrate")

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,18 +16,17 @@ from django.db.migrations.state import ProjectState
 from django.db.models import F, Func, Q
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import ExtractHour, Now, TruncDate, TruncHour
-from django.test import override_settings
 from django.utils import timezone
 
 from django_raftsqlite.postgresql.expressions import zones
 from django_raftsqlite.postgresql.expressions.now import now_sql
 from tests.support.seeds import SOAK, choose_seed
 
+from .checked_projects import SWITCH, messages, site
 from .databases import as_default
 from .indexed import model_with
 from .models import Model
-from .test_contrib_checks import SWITCH, messages, site
-from .test_without_time_zones import Appointment
+from .time_zones import Appointment, storing_in
 
 # ---- the present time
 
@@ -41,23 +39,6 @@ class Token(Model):
 
     class Meta:
         app_label = "queries"
-
-
-@contextmanager
-def storing_in(databases: Any, zone: str, *, use_tz: bool) -> Iterator[None]:
-    def reset(name: str | None) -> None:
-        for each in databases:
-            each.close()
-            each.settings_dict["TIME_ZONE"] = name
-            for cached in ("timezone", "timezone_name"):
-                vars(each).pop(cached, None)
-
-    try:
-        with override_settings(USE_TZ=use_tz, TIME_ZONE="Europe/Berlin" if use_tz else zone):
-            reset(zone if use_tz else None)
-            yield
-    finally:
-        reset(None)
 
 
 @pytest.mark.parametrize("use_tz", [False, True])

@@ -19,7 +19,7 @@ from django_raftsqlite.postgresql.probing import Trial
 from tests.support import setups
 
 from .databases import as_default
-from .test_constraints import model_of
+from .declared import model_of
 
 Page = model_of(
     {

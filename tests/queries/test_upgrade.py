@@ -2,46 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
 
 import pytest
 from django.db import models
 from django.db.models import F
-from django.db.utils import ConnectionHandler
 
 from django_raftsqlite.common.protocols import NEWEST
-from django_raftsqlite.node import api
-from django_raftsqlite.node.registry import close_nodes
 from tests.support.nodes import eventually
 
-from .databases import as_default
-from .test_constraints import model_of
+from .databases import node_that_speaks, value_of
+from .declared import model_of
 
 PROTOCOL = "SELECT ifnull(max(version), 1) FROM _raftsqlite_protocol"
 Account = model_of({"balance": models.DecimalField(max_digits=10, decimal_places=2), "name": models.TextField()})
-
-
-@contextmanager
-def node_that_speaks(version: int, folder: Path) -> Iterator[Any]:
-    options = {"compatibility": "postgresql"}
-    settings = {"ENGINE": "django_raftsqlite", "NAME": folder / "db.sqlite3", "OPTIONS": options}
-    with pytest.MonkeyPatch.context() as patch, closing(ConnectionHandler({"default": settings})["default"]) as made:
-        patch.setattr(api, "NEWEST", version)
-        try:
-            with as_default(made):
-                yield made
-        finally:
-            made.close()
-            close_nodes()
-
-
-def value_of(connection: Any, sql: str) -> Any:
-    with connection.cursor() as cursor:
-        return cursor.execute(sql).fetchall()
 
 
 @pytest.mark.parametrize("version", [1, 5, 7, 8])

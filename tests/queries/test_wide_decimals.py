@@ -11,9 +11,9 @@ import pytest
 from django.db import DataError, models, transaction
 from django.db.models import F
 
+from .checked_projects import SWITCH, messages, site
 from .databases import Databases, as_default
 from .models import Model
-from .test_contrib_checks import SWITCH, messages, site
 
 THIRD = Decimal("0.3333333333333333")
 

@@ -9,7 +9,7 @@ from django.db import models
 from django.db.models import Avg, Count, Exists, F, Max, Min, OuterRef, Q, StdDev, Subquery, Sum, Value, Window
 from django.db.models.functions import FirstValue, Lag, Rank
 
-from .test_constraints import model_of
+from .declared import model_of
 
 Sale = model_of(
     {

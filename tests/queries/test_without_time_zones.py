@@ -4,17 +4,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from django.db import models
 from django.test import override_settings
 
-from .models import Model
-
-
-class Appointment(Model):
-    when = models.DateTimeField()
-
-    class Meta:
-        app_label = "queries"
+from .time_zones import Appointment
 
 
 def test_an_aware_datetime_is_stored_and_found_as_a_local_time(databases) -> None:

@@ -16,7 +16,7 @@ from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_NOWAIT
 
 from . import checks
 from .scripted import scripted
-from .test_row_locks import CREATE, FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, keep_busy, results
+from .transactions import CREATE, FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, keep_busy, results
 
 
 def crowd(cluster, size, act, pause=0.0):

@@ -8,7 +8,7 @@ from django_raftsqlite.exceptions import IntegrityError, LockLost, TransactionCo
 from django_raftsqlite.sqlite.entry import Fence
 
 from .scripted import scripted
-from .test_row_locks import OTHER, alone, atomic, results
+from .transactions import OTHER, alone, atomic, results
 
 CREATE = "INSERT INTO created (name) VALUES ('') RETURNING id"
 MODES = ("DEFERRED", "IMMEDIATE", "CONCURRENT", "")

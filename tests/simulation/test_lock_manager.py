@@ -19,7 +19,7 @@ from tests.support.row_locks import ignored_locks
 from .scenario import for_lock_manager
 from .scripted import scripted
 from .simulation import run
-from .test_row_locks import COUNT, CREATE, FIRST, LOCK_FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, results
+from .transactions import COUNT, CREATE, FIRST, LOCK_FIRST, OTHER, SECOND, THIRD, alone, atomic, hold, results
 from .world import Violation
 
 

@@ -13,8 +13,7 @@ from django_raftsqlite.dbapi.locking.write_set import WriteSet
 from django_raftsqlite.exceptions import HostLost, TransactionConflict, Unavailable
 
 from .scripted import scripted
-from .test_longest_waits import keep_the_write_lock
-from .test_row_locks import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy
+from .transactions import CREATE, FIRST, OTHER, THIRD, alone, atomic, hold, keep_busy, keep_the_write_lock
 
 RETURN_SECONDS = 0.2
 CYCLE_SECONDS = RETURN_SECONDS + pace.WAIT_SECONDS + pace.DOUBLED_WORK_SECONDS

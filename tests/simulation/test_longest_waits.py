@@ -13,7 +13,7 @@ from django_raftsqlite.exceptions import LeaseTimeout, OperationalError
 from django_raftsqlite.node.api import NodeConfig
 
 from .scripted import scripted
-from .test_row_locks import FIRST, SECOND, alone, hold
+from .transactions import FIRST, alone, hold, keep_the_write_lock
 
 TIMEOUT, APPLY_TIMEOUT = 2.0, 6.0
 LONG = TIMEOUT + APPLY_TIMEOUT
@@ -35,16 +35,6 @@ def write(way, sql):
         connection.execute(begin)
         assert connection.transaction is None or connection.transaction.policy == POLICIES[way]
         connection.execute(sql)
-
-    return act
-
-
-def keep_the_write_lock(cluster, seconds):
-    def act(connection):
-        connection.execute("BEGIN")
-        connection.execute(SECOND).fetchall()
-        connection.keep_turn()
-        cluster.world.sleep(seconds)
 
     return act
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from .operators import CLEANLY, at_work
-from .test_seeds import simulate
+from .running import simulate
 from .writes import copy_of
 
 SEEDS = int(os.environ.get("RAFTSQLITE_HISTORIES", "8"))

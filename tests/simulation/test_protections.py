@@ -15,7 +15,7 @@ import pytest
 from tests.cluster import conftest
 
 from .protections import PROTECTIONS, Protection
-from .test_seeds import ROOT, simulate
+from .running import ROOT, simulate
 
 DIRECTED = [(protection, name) for protection in PROTECTIONS for name in protection.directed]
 # Imported before any test runs: CPython 3.11 may refuse to compile a module in a thread that has switched greenlets.

@@ -10,7 +10,7 @@ from django_raftsqlite.exceptions import TransactionConflict
 
 from .network import Session
 from .scripted import scripted
-from .test_row_locks import FIRST, OTHER, alone, atomic
+from .transactions import FIRST, OTHER, alone, atomic
 
 
 @pytest.mark.parametrize("kind", ["write", "transaction", "leader read"])

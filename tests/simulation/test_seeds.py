@@ -4,29 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support.marks import soak
 
+from .running import simulate
+
 SEEDS = int(os.environ.get("RAFTSQLITE_SEEDS", "25"))
-ROOT = Path(__file__).parents[2]
-
-
-def simulate(*arguments: str, module: str = "tests.simulation") -> subprocess.CompletedProcess[str]:
-    """In a process of its own, where the order of sets is the same each time."""
-    return subprocess.run(
-        [sys.executable, "-m", module, *arguments],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": "0"},
-        capture_output=True,
-        text=True,
-        timeout=1500,
-        check=False,
-    )
 
 
 @pytest.mark.timeout(1600)

@@ -1,12 +1,15 @@
-"""A simulated disk failure, in which one of SQLite's own fsync calls returns an error."""
+"""Calls of fsync: a record of Python's, and a simulated disk failure in one of SQLite's own."""
 
 from __future__ import annotations
 
 import ctypes
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import apsw
+import pytest
 
 _Sync = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int)
 
@@ -52,3 +55,16 @@ def failing_sync(connection: apsw.Connection, *, of_wal: bool = True) -> Iterato
         yield codes
     finally:
         file.pMethods = ctypes.pointer(original)
+
+
+def watch_fsync(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The names, in order, of what is synced from now on."""
+    synced: list[str] = []
+    fsync = os.fsync
+
+    def noted(descriptor: int) -> None:
+        synced.append(str(Path(f"/proc/self/fd/{descriptor}").readlink()))
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", noted)
+    return synced

@@ -17,9 +17,7 @@ import yaml
 from django_raftsqlite.configuration import configure
 from django_raftsqlite.management.commands import raft
 from django_raftsqlite.management.serve.served import NODE_STOP_SECONDS
-
-ROOT = Path(__file__).parents[2]
-DEPLOY = ROOT / "deploy"
+from tests.support.deploy_files import DEPLOY, ROOT, command_of_image
 
 
 def compose() -> dict[str, Any]:
@@ -52,12 +50,6 @@ def environments() -> Iterator[tuple[str, str]]:
         for container in containers(pod):
             (text,) = [each["value"] for each in container["env"] if each["name"] == "RAFTSQLITE_DEFAULT"]
             yield f"{pod} {container['name']}", text
-
-
-def command_of_image() -> list[str]:
-    """What the image of deploy/docker runs."""
-    (image,) = re.findall(r"^CMD (.*)$", (DEPLOY / "docker" / "Dockerfile").read_text(), re.MULTILINE)
-    return json.loads(image)
 
 
 def options_of_image() -> Any:

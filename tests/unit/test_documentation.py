@@ -23,7 +23,7 @@ from django_raftsqlite.configuration.values import DEFAULTS
 from django_raftsqlite.management.commands import raft, runcluster
 from django_raftsqlite.node.api import TLSFiles
 from django_raftsqlite.sqlite.sql import pragmas
-from tests.unit.django.test_public_names import NAMES, listed
+from tests.support.documented_names import NAMES, listed
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"

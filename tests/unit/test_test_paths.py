@@ -1,7 +1,8 @@
-"""Every test runs somewhere."""
+"""Every test runs somewhere, and no file of tests depends on another."""
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import subprocess
@@ -21,6 +22,20 @@ REST = TESTS.parent / ".ci" / "rest"
 def test_every_folder_of_tests_is_collected(pytestconfig: pytest.Config) -> None:
     folders = {f"tests/{path.relative_to(TESTS).parts[0]}" for path in TESTS.rglob("test_*.py")}
     assert folders == set(pytestconfig.getini("testpaths"))
+
+
+def test_nothing_imports_from_a_file_of_tests() -> None:
+    """What two files share belongs in a support module or a conftest.py."""
+    files = [*TESTS.rglob("*.py"), *(TESTS.parent / "benchmarks").rglob("*.py")]
+    names = {path.stem for path in files if path.match("test_*.py")}
+    found = [
+        f"{path}: {ast.unparse(node)}"
+        for path in files
+        if re.search(r"(from|import) [\w\s.,(]*\btest_", source := path.read_text())  # spares most of the parsing
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Import | ast.ImportFrom) and names & set(re.findall(r"\w+", ast.unparse(node)))
+    ]
+    assert found == []
 
 
 def test_each_file_belongs_to_one_shard_of_the_workflow() -> None:

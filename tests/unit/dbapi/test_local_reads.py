@@ -11,10 +11,10 @@ from django_raftsqlite.node.apply.session import LocalSession
 from django_raftsqlite.node.cluster.groupcommit import GroupCommit
 from tests.support.deadlines import scaled
 
-from . import test_long_jobs
+from .busy_shop import site
 from .shop import FIRST
 
-site = test_long_jobs.site
+__all__ = ["site"]
 
 MORE = """
 CREATE TABLE audit (n);

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from unittest import mock
 
 import pytest
@@ -13,8 +13,6 @@ from django_raftsqlite.dbapi.read_committed.transaction import TransactionState
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import IntegrityError, TransactionConflict
 from django_raftsqlite.node.api import Urgency
-from django_raftsqlite.node.cluster.write_lock_timer import WriteLockTimer
-from django_raftsqlite.node.exactly_once import RequestSender
 from django_raftsqlite.node.rows import lock_manager, renewals
 from django_raftsqlite.sqlite import lock_modes
 from django_raftsqlite.sqlite.dry_run import locking, touched_rows
@@ -22,55 +20,18 @@ from django_raftsqlite.sqlite.replay.locks import LockAction, LockRequest
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, FOR_UPDATE_SKIP_LOCKED
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
-from tests.support.row_locks import ignored_locks, prefer_the_lease
+from tests.support.row_locks import ignored_locks
 from tests.support.shortages import NO_THREAD, fails_once
 
+from .busy_shop import VISIT, begin, commits, paused, site
 from .shop import FIRST, MANY, SECOND
-from .test_long_transactions import VISIT, BusySite
+
+__all__ = ["commits", "site"]
 
 pytestmark = pytest.mark.slow
 
 ADD = "INSERT INTO item (n) VALUES (7) RETURNING id"
 NOTICES = "CREATE TABLE IF NOT EXISTS raftsqlite_notices (id INTEGER PRIMARY KEY AUTOINCREMENT, channel, payload)"
-
-
-@pytest.fixture
-def site(tmp_path, monkeypatch):
-    """A site on which no transaction is ever idle for long enough to be asked to yield."""
-    monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
-    monkeypatch.setattr(WriteLockTimer, "_pause", 1000.0)
-    monkeypatch.setattr(pace, "WAIT_SECONDS", 0.0)
-    monkeypatch.setattr(write_set, "MERGE_AT", 2)
-    prefer_the_lease(monkeypatch)
-    with ExitStack() as stack:
-        yield BusySite(tmp_path / "db.sqlite3", stack, apply_timeout=scaled(5))
-
-
-@pytest.fixture
-def commits(monkeypatch):
-    """The statements of each COMMIT."""
-    sent, encoder = [], RequestSender.encoder
-
-    def recorded(sender, statements, *arguments, **options):
-        sent.append(statements)
-        return encoder(sender, statements, *arguments, **options)
-
-    monkeypatch.setattr(RequestSender, "encoder", recorded)
-    return sent
-
-
-def begin(site, *statements, **options):
-    job = site.worker(**options)
-    for sql in ("BEGIN", *statements):
-        job.execute(sql).fetchall()
-    return job
-
-
-def paused(site, *statements, **options):
-    job = begin(site, *statements, **options)
-    job.transaction.yield_lock(Urgency.IF_SAFE)
-    assert job.transaction.session is None
-    return job
 
 
 def work_until_done(job, sql, future):

@@ -7,78 +7,33 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from dataclasses import replace
 
 import apsw
 import pytest
 from asgiref.sync import sync_to_async
 
-from django_raftsqlite import dbapi
 from django_raftsqlite.dbapi import activity, executor
 from django_raftsqlite.dbapi.waiting import warning
 from django_raftsqlite.exceptions import LeaseTimeout, OperationalError, TransactionConflict
-from django_raftsqlite.node.api import NodeConfig
-from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.sqlite.replay import transactions
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE
 from django_raftsqlite.sqlite.sql.selects import tables_read
 from tests.support.deadlines import scaled
 from tests.support.nodes import eventually
 
-from .shop import FIRST, SECOND, Shop
+from .busy_shop import VISIT, BusyShop
+from .shop import FIRST, SECOND
 
 SLOW = "(WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT 1 FROM c WHERE goes_on(i)) SELECT max(i) FROM c)"
 """A subquery that runs until the test ends it, and then gives 1."""
-VISIT = "INSERT INTO unrelated VALUES (1)"
 TIMEOUT = 0.1
-
-
-class BusySite(Shop):
-    def __init__(self, path, stack, apply_timeout):
-        self.running, self.finish = threading.Event(), threading.Event()
-        config = NodeConfig(
-            path, "localhost", ("localhost",), durable=False, apply_timeout=apply_timeout, registrars=(self.register,)
-        )
-        node = ProcessNode(config)
-        stack.callback(node.close)
-        super().__init__(node, stack)
-
-    def register(self, connection):
-        connection.create_function("goes_on", 1, self.goes_on, deterministic=True)
-
-    def goes_on(self, _value):
-        self.running.set()
-        return not self.finish.wait(0.002)
-
-    def worker(self, timeout=None, **options):
-        """Return a read committed connection of a new attached process."""
-        node = ProcessNode(replace(self.node.config, host=False))
-        self.stack.callback(node.close)
-        connection = dbapi.Connection(node, timeout=timeout or scaled(5), **options)
-        self.stack.callback(connection.close)
-        connection.read_committed = True
-        return connection
-
-    def run(self, connection, *statements):
-        """Run statements in another thread. The future has the rows of each."""
-        return self.pool.submit(lambda: [connection.execute(sql).fetchall() for sql in statements])
-
-    def run_slow(self, connection, *statements):
-        future = self.run(connection, *statements)
-        assert self.running.wait(scaled(5))
-        return future
-
-    def keep_waiting(self, seconds):
-        """Wait until the node has seen that somebody kept others waiting for so long."""
-        longest = self.node.backend()._delays._longest
-        eventually(lambda: max([0, *longest.values()]) > seconds, "others wait")
 
 
 @pytest.fixture
 def site(request, tmp_path, monkeypatch):
     monkeypatch.setattr("django_raftsqlite.node.watcher.POLL_SECONDS", 0.02)
     with ExitStack() as stack:
-        site = BusySite(tmp_path / "db.sqlite3", stack, getattr(request, "param", scaled(20)))
+        site = BusyShop(tmp_path / "db.sqlite3", stack, getattr(request, "param", scaled(20)))
         yield site
         site.finish.set()
 

@@ -10,8 +10,8 @@ from django_raftsqlite.exceptions import DatabaseError
 from django_raftsqlite.sqlite.dry_run import pinned_rows
 from django_raftsqlite.sqlite.entry import pack
 
+from .busy_shop import begin, commits, paused, site
 from .shop import FIRST, SECOND
-from .test_long_jobs import begin, commits, paused, site
 
 __all__ = ["commits", "site"]
 

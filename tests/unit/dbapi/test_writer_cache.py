@@ -8,7 +8,7 @@ from django_raftsqlite.common import memory
 from django_raftsqlite.sqlite.determinism.connections import WRITER_CACHE_KIB
 from django_raftsqlite.sqlite.file.page_cache import WriterCache
 
-from .test_long_jobs import paused, site
+from .busy_shop import paused, site
 
 __all__ = ["site"]
 

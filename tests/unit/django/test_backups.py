@@ -16,7 +16,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO, Any
-from unittest.mock import patch
 
 import pytest
 from django.core.files.storage import FileSystemStorage
@@ -31,12 +30,12 @@ from django_raftsqlite.backups.ownership import Owner
 from django_raftsqlite.backups.places import Folder, Place, PlaceError, StoragePlace, check_kept
 from django_raftsqlite.backups.progress import Progress
 from django_raftsqlite.backups.taking import BackupFailed, take_backup
-from django_raftsqlite.management.commands import raft
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.node.registry import close_node, open_node
 from django_raftsqlite.node.telemetry.measures import read_last_backup
 from django_raftsqlite.signals import backup_finished
+from tests.support.backups import MANIFEST, command
 from tests.support.nodes import read, write
 
 HALTING_BACKUP = """
@@ -54,25 +53,6 @@ progress = types.SimpleNamespace(step=step, say=str)
 place = places.Folder(folder / "kept") if kind == "Folder" else storage
 taking.take_backup("default", config, place, progress=progress)
 """
-MANIFEST = Manifest(
-    file="default-20261120T140300Z-7-aaaa.sqlite3",
-    alias="default",
-    time="2026-11-20T14:03:00+00:00",
-    index=7,
-    term=1,
-    lineage="00" * 16,
-    version=3,
-    digest="11" * 32,
-    archive=None,
-    size=4,
-    sha256="88d4266fd4e6338d13b845fcf289579d209c897823b9217da3e161936f031589",  # of b"abcd"
-    database_size=4,
-    database_sha256="88d4266fd4e6338d13b845fcf289579d209c897823b9217da3e161936f031589",
-    compression=None,
-    node="localhost",
-    package="0",
-    sqlite="3",
-)
 
 
 @pytest.fixture
@@ -496,15 +476,6 @@ class TestKeeping:
         with pytest.raises(NoBackup, match="does not contain"):
             keeping.fetch(place, manifest, tmp_path / "fetched")
         assert (tmp_path / "fetched").stat().st_size < 2 * 2**20
-
-
-def command(config: NodeConfig, *arguments: str) -> str:
-    """Run a sub-command; what it printed."""
-    out = io.StringIO()
-    options = raft.Command().create_parser("manage.py", "raft").parse_args(arguments)
-    with patch("django_raftsqlite.management.context.Context.config", config):
-        raft.Command(stdout=out, no_color=True).handle(**vars(options))
-    return out.getvalue()
 
 
 def test_an_interrupted_command_says_where_to_look(

@@ -17,10 +17,9 @@ from django_raftsqlite.node.log import archive_watch
 from django_raftsqlite.node.log.archive_keys import NOTE
 from django_raftsqlite.node.registry import close_node
 from django_raftsqlite.verdict import findings_of
+from tests.support.backups import command
 from tests.support.nodes import Cluster, cluster, eventually, read, write
 from tests.support.ports import free_ports
-
-from .test_backups import command
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import unittest
 from collections.abc import Callable
 from typing import Any
 
@@ -18,6 +17,7 @@ from django_raftsqlite import exceptions as driver
 from django_raftsqlite.consistency import UserSession
 from django_raftsqlite.node.process import ProcessNode
 from django_raftsqlite.status import node_figures, node_of
+from tests.support.django_tests import run_as_test
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -34,18 +34,6 @@ def fail_with(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
         raise error
 
     monkeypatch.setattr(ProcessNode, "submit_groups", submit)
-
-
-def run_as_test(base: type[SimpleTestCase], body: Callable[[], object]) -> None:
-    """Run a function as a test of Django's."""
-
-    class Case(base):  # type: ignore[misc, valid-type]
-        def test(self) -> None:
-            body()
-
-    result = unittest.TestResult()
-    unittest.defaultTestLoader.loadTestsFromTestCase(Case).run(result)
-    assert [text for _, text in result.errors + result.failures] == []
 
 
 # Waited for -----------------------------------------------------------------------------------------------------

@@ -32,12 +32,11 @@ from django_raftsqlite.metrics import exposition
 from django_raftsqlite.migrating import watches
 from django_raftsqlite.sqlite.determinism.connections import open_writer
 from django_raftsqlite.sqlite.replay.inserts import Inserts
+from tests.support import random_migrations as generated
 from tests.support.http_client import Client
+from tests.support.migrations import begin, migrate, sql
 from tests.support.projects import block, command
 from tests.support.seeds import choose_seed
-
-from . import test_random_migrations as generated
-from .test_in_place import begin, migrate, sql
 
 BOTH = pytest.mark.setups("postgresql", "sqlite")
 

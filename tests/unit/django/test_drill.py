@@ -21,9 +21,8 @@ from django_raftsqlite.backups.times import parse_duration, parse_recovery_targe
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.log.archive_segments import decode_digests, decode_segment, encode_segment, parse_name
 from django_raftsqlite.node.registry import close_node, open_node
+from tests.support.backups import command
 from tests.support.nodes import eventually, read, write
-
-from .test_backups import command
 
 pytestmark = pytest.mark.slow
 

@@ -7,45 +7,17 @@ import logging
 import pytest
 from django.db import IntegrityError, OperationalError, connection, migrations, models
 from django.db.migrations.recorder import MigrationRecorder
-from django.db.migrations.state import ProjectState
 from django.db.models import Q
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 
 from django_raftsqlite.migrating.advice import announcer
 from django_raftsqlite.migrating.in_place import FILLED_ROWS
+from tests.support.migrations import begin, migrate, sql
 
 pytestmark = pytest.mark.setups("postgresql", "sqlite")
 
 TABLES = ["place_row", "place_owner", "place_other"]
-
-
-def sql(text: str) -> list:
-    with connection.cursor() as cursor:
-        return cursor.execute(text).fetchall()
-
-
-def migrate(state: ProjectState, *operations, atomic: bool = True) -> ProjectState:
-    migration = migrations.Migration("test", "place")
-    migration.operations, migration.atomic = list(operations), atomic
-    with connection.schema_editor(atomic=atomic) as editor:
-        return migration.apply(state.clone(), editor)
-
-
-def begin() -> ProjectState:
-    key = ("id", models.AutoField(primary_key=True))
-    row = [
-        ("name", models.CharField(max_length=10, null=True)),
-        ("owner", models.ForeignKey("place.Owner", models.CASCADE)),
-    ]
-    return migrate(
-        ProjectState(),
-        migrations.CreateModel("Owner", [key]),
-        migrations.CreateModel("Other", [key]),
-        migrations.CreateModel("Row", [key, *row]),
-        migrations.RunSQL("INSERT INTO place_owner VALUES (1), (2)"),
-        migrations.RunSQL("INSERT INTO place_row (name, owner_id) VALUES ('a', 1), (NULL, 2)"),
-    )
 
 
 @pytest.fixture

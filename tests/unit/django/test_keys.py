@@ -23,8 +23,7 @@ from django_raftsqlite import keys as module
 from django_raftsqlite.exceptions import Unavailable
 from django_raftsqlite.keys import LARGEST_VALUE, Entry, Namespace
 from django_raftsqlite.node.process import ProcessNode
-
-from .test_batches import run_as_test
+from tests.support.django_tests import run_as_test
 
 pytestmark = pytest.mark.usefixtures("database")
 

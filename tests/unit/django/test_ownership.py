@@ -21,9 +21,8 @@ from django_raftsqlite.common.encryption import KeyFile, new_key
 from django_raftsqlite.management.text import render
 from django_raftsqlite.node.api import ArchiveConfig, NodeConfig
 from django_raftsqlite.node.registry import close_node, open_node
+from tests.support.backups import MANIFEST, command
 from tests.support.nodes import eventually, read, write
-
-from .test_backups import MANIFEST, command
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import threading
 import time
@@ -23,6 +22,7 @@ from django_raftsqlite.raft.members import Members
 from tests.support.clocks import set_time
 from tests.support.deadlines import scaled
 from tests.support.seeds import choose_seed
+from tests.support.syncing import watch_fsync
 
 A, B, C = "abc"
 
@@ -280,19 +280,6 @@ def test_digests_are_remembered_of_the_latest_entries() -> None:
     for index in range(1, divergence.KEPT + 11):
         digests.add(index, b"%d" % index)
     assert digests.get(10) is None and digests.get(11) == b"11"
-
-
-def watch_fsync(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The names, in order, of what is synced from now on."""
-    synced: list[str] = []
-    fsync = os.fsync
-
-    def noted(descriptor: int) -> None:
-        synced.append(str(Path(f"/proc/self/fd/{descriptor}").readlink()))
-        fsync(descriptor)
-
-    monkeypatch.setattr(os, "fsync", noted)
-    return synced
 
 
 # The mark

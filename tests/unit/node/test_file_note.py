@@ -17,7 +17,7 @@ from django_raftsqlite.node.api import NodeConfig
 from django_raftsqlite.node.integrity import note
 from django_raftsqlite.node.integrity.note import FileNote
 from django_raftsqlite.sqlite.replay.machine import StateMachine
-from tests.unit.node.test_divergence import watch_fsync
+from tests.support.syncing import watch_fsync
 
 
 @pytest.fixture

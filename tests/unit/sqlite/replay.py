@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgpack
 from django.db.backends.sqlite3._functions import register as django_functions
 
+from django_raftsqlite.sqlite.determinism.connections import open_reader
+from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.entry import (
     Base,
     Entry,
@@ -23,6 +25,10 @@ from django_raftsqlite.sqlite.entry import (
     encode_entry,
 )
 from django_raftsqlite.sqlite.replay.machine import StateMachine
+from django_raftsqlite.sqlite.replay.parts import Part, encode_part
+from django_raftsqlite.sqlite.replay.restoring import SentFile
+from django_raftsqlite.sqlite.sql.classify import classify
+from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
 from tests.support.entries import encode_transaction
 
 ORIGIN = bytes(range(16))
@@ -140,3 +146,30 @@ class Replica:
 
     def close(self) -> None:
         self.machine.close()
+
+
+def is_plain(
+    replica: Replica,
+    sql: str,
+    registrar: Callable[[FunctionRegistry], None] = django_functions,
+    parameters: object = (),
+) -> bool:
+    reader = open_reader(Path(replica.machine.path), (registrar,))
+    try:
+        return KnownSchema().get(lambda: reader).is_direct(sql, classify(reader, sql), parameters)
+    finally:
+        reader.close()
+
+
+def parts(replica: Replica, sent: SentFile) -> int:
+    """Apply the parts; the sequence of what names them."""
+    sequence = replica.sequence + 1
+    replica.sequence += 1 + len(sent.pieces)
+    for number in range(len(sent.pieces)):
+        part = Part(RequestId(ORIGIN, sequence + 1 + number), 1, sequence, number, sent.pieces[number])
+        assert replica.apply(Item(ItemKind.PART, encode_part(part)))[0].status is Status.DONE
+    return sequence
+
+
+def item(sent: SentFile, sequence: int) -> Item:
+    return Item(*sent.named(RequestId(ORIGIN, sequence), 1))

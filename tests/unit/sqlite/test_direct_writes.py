@@ -14,7 +14,7 @@ from django_raftsqlite.sqlite.determinism.functions import FunctionRegistry
 from django_raftsqlite.sqlite.sql.classify import classify
 from django_raftsqlite.sqlite.sql.direct_writes import KnownSchema
 
-from .replay import Replica, use_protocol
+from .replay import Replica, is_plain, use_protocol
 
 Make = Callable[..., Replica]
 
@@ -24,19 +24,6 @@ ORDINARY = """CREATE TABLE item(
     short text GENERATED ALWAYS AS (lower(substr(name, 1, 3))) STORED,
     parent_id bigint REFERENCES item(id) ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED
 )"""
-
-
-def is_plain(
-    replica: Replica,
-    sql: str,
-    registrar: Callable[[FunctionRegistry], None] = django_functions,
-    parameters: object = (),
-) -> bool:
-    reader = open_reader(Path(replica.machine.path), (registrar,))
-    try:
-        return KnownSchema().get(lambda: reader).is_direct(sql, classify(reader, sql), parameters)
-    finally:
-        reader.close()
 
 
 @pytest.mark.parametrize(

@@ -29,8 +29,7 @@ from django_raftsqlite.sqlite.replay.wellformed import check_item
 from tests.support.entries import encode_transaction
 from tests.support.seeds import choose_seed
 
-from .replay import CLOCK, ORIGIN, REGISTRARS, Replica, statement, use_protocol
-from .test_restoring import item, parts
+from .replay import CLOCK, ORIGIN, REGISTRARS, Replica, item, parts, statement, use_protocol
 
 Make = Callable[..., Replica]
 LEASE = 3000

@@ -20,8 +20,7 @@ from django_raftsqlite.sqlite.entry import NewIds, Result, Statement
 from django_raftsqlite.sqlite.sql.classify import FOR_UPDATE, classify
 from django_raftsqlite.sqlite.text import has_keyword
 
-from .replay import REGISTRARS, Replica
-from .test_direct_writes import is_plain
+from .replay import REGISTRARS, Replica, is_plain
 
 IDS = NewIds("item", "id", 7, 7, True)
 

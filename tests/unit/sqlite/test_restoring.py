@@ -14,14 +14,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from django_raftsqlite.sqlite.entry import Base, Item, ItemKind, Outcome, RequestId, Status
+from django_raftsqlite.sqlite.entry import Base, Item, ItemKind, Outcome, Status
 from django_raftsqlite.sqlite.errors import MalformedEntry, NodeFault
 from django_raftsqlite.sqlite.file.copying import Layout
-from django_raftsqlite.sqlite.replay.parts import PART_BYTES, Part, encode_part
-from django_raftsqlite.sqlite.replay.restoring import SentFile, UnfitFile, decode_restore, prepare, send_file
+from django_raftsqlite.sqlite.replay.parts import PART_BYTES
+from django_raftsqlite.sqlite.replay.restoring import UnfitFile, decode_restore, prepare, send_file
 from django_raftsqlite.sqlite.tables import Archive, load_left
 
-from .replay import ORIGIN, REGISTRARS, Replica
+from .replay import REGISTRARS, Replica, item, parts
 
 Make = Callable[..., Replica]
 TABLE = "CREATE TABLE t(a)"
@@ -48,20 +48,6 @@ def prepared(tmp_path: Path) -> Path:
     )
     prepare(source, tmp_path / "prepared", UTF8, REGISTRARS)
     return tmp_path / "prepared"
-
-
-def parts(replica: Replica, sent: SentFile) -> int:
-    """Apply the parts; the sequence of what names them."""
-    sequence = replica.sequence + 1
-    replica.sequence += 1 + len(sent.pieces)
-    for number in range(len(sent.pieces)):
-        part = Part(RequestId(ORIGIN, sequence + 1 + number), 1, sequence, number, sent.pieces[number])
-        assert replica.apply(Item(ItemKind.PART, encode_part(part)))[0].status is Status.DONE
-    return sequence
-
-
-def item(sent: SentFile, sequence: int) -> Item:
-    return Item(*sent.named(RequestId(ORIGIN, sequence), 1))
 
 
 def restore(replica: Replica, path: Path, lineage: bytes = LINEAGE) -> Outcome:
